@@ -5,6 +5,7 @@ The checks of a network are imported only for a home that has one.
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, TextIO
 
@@ -18,16 +19,9 @@ from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.common import formatting
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.node.doctor import (
-    chains,
-    guard,
-    home,
-    light_clients,
-    liquidator,
-    machine,
-    running,
-    signer,
-)
+from keeper.guard import doctor as guard_doctor
+from keeper.liquidator import doctor as liquidator_doctor
+from keeper.node.doctor import chains, home, light_clients, machine, running, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure
 from keeper.node.doctor.outages import CheckedEndpoint
@@ -36,6 +30,7 @@ from keeper.settings import network as network_file
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
+from keeper.standalone.services import sender_roles
 
 app = typer.Typer()
 
@@ -199,8 +194,8 @@ async def _examine_services(
         add(*await check_books(session_of(settings), spec, settings.quotes))
     if spec is not None or settings.standalone:
         session = session_of(settings)
-        add(*await guard.examine(session, settings, keys, is_running(settings.home), status))
-        add(*await liquidator.examine(session, settings, status))
+        add(*await guard_doctor.examine(session, settings, keys, is_running(settings.home), status))
+        add(*await liquidator_doctor.examine(session, settings, status))
 
 
 async def _chains(
@@ -223,7 +218,8 @@ async def _chains(
 
     token = request_timeout_s.set(TIMEOUT_S)
     try:
-        findings = await chains.examine(settings, spec, keys, node_running, ask, network)
+        roles = partial(sender_roles, settings)
+        findings = await chains.examine(settings, spec, keys, node_running, ask, network, roles)
     finally:
         request_timeout_s.reset(token)
     findings.findings += [finding for one in checked.values() for finding in one.findings()]

@@ -27,13 +27,14 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import short
 from keeper.node import supervisor
 from keeper.node.log_writer import LogWriter
+from keeper.node.policy_runtime.control import PolicyControl, control_of
 from keeper.node.reload import request, run_reloading
-from keeper.node.standalone import StandaloneNode
-from keeper.policy_runtime.control import PolicyControl, control_of
 from keeper.settings import config, keys, network
 from keeper.settings.api_keys import encrypt_api_keys
 from keeper.settings.encryption_key import remember_public_key
 from keeper.settings.home import check_addresses
+from keeper.standalone.node import StandaloneNode
+from keeper.standalone.services import register_services
 from keeper.transactions.signing.addresses import remember_addresses
 
 if TYPE_CHECKING:
@@ -155,7 +156,12 @@ def run(
             from keeper.network import node as member  # a standalone keeper never loads libp2p
 
             build = partial(
-                member.Node, network=spec, keys=own_keys, kdf_cost=kdf_cost, record=opener
+                member.Node,
+                network=spec,
+                keys=own_keys,
+                kdf_cost=kdf_cost,
+                record=opener,
+                register_services=register_services,
             )
         tune_garbage_collector()
 

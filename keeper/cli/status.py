@@ -7,7 +7,7 @@ import typer
 
 from keeper.cli.common.keeper_api import ask_keeper, dashboard_url
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
-from keeper.node.dashboard.status_text import rows
+from keeper.cli.status_text import rows
 from keeper.settings import config
 
 app = typer.Typer()

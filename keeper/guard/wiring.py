@@ -18,7 +18,7 @@ from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.request import Mode
 from keeper.venues.loans.configured import Markets
 
 
@@ -48,23 +48,6 @@ def request_balance_refresh(config: Config) -> None:
     if has_guarded_accounts(config):
         with closing(open_store(config)) as store:
             store.signal_change()
-
-
-def liquidator_chains(config: Config) -> set[ChainId]:
-    """Return the chains on which the keeper runs a liquidator."""
-    rows = config.venues.values() if config.mode_of("liquidation") != "off" else ()
-    return {ChainId(row.get("chain", 0)) for row in rows if row.get("liquidate", True)}
-
-
-def sender_roles(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
-    """Return the accounts that a standalone keeper sends from on a chain.
-
-    The guard sends from `SETTLEMENT`, which comes first, and the liquidator sends from `URGENT`.
-    """
-    if not has_guarded_accounts(config):
-        return (SenderRole.URGENT,)
-    liquidates = chain in liquidator_chains(config)
-    return (SenderRole.SETTLEMENT, SenderRole.URGENT) if liquidates else (SenderRole.SETTLEMENT,)
 
 
 def build_guard(

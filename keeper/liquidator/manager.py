@@ -21,8 +21,8 @@ from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator.objects import UnopenedVenue, VenueRow
 from keeper.liquidator.services import KIND, RunnerServices
-from keeper.policy_runtime.control import control_of
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.control import control_of
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.config import Config
 from keeper.settings.keys import read_secret
 from keeper.transactions.bundles import BidStore

@@ -33,7 +33,7 @@ from keeper.liquidator.execution import (
 )
 from keeper.liquidator.limits import check_acts, max_profit
 from keeper.liquidator.objects import OracleAuctionStatus
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.transactions import fees
 from keeper.transactions.bundles import BID_VALID_BLOCKS, BidStore, BundleBid, bundle, relay_of
 from keeper.transactions.executor import FEE_SCHEDULES, Executor

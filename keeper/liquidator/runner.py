@@ -44,7 +44,7 @@ from keeper.liquidator.reaction import block_s_of, timing_of
 from keeper.liquidator.scoreboard import Scoreboard
 from keeper.liquidator.scores import ScoreboardStore
 from keeper.liquidator.services import KIND, RunnerServices
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues import close_contract
 from keeper.venues.block_reader import VIEW_GAS

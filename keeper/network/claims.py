@@ -5,7 +5,7 @@ from enum import StrEnum
 
 from keeper.common.units import ChainId
 from keeper.network.margin_requests import MarginRequest
-from keeper.node.holdings import WalletToken
+from keeper.node.wallet_token import WalletToken
 
 
 class ClaimKind(StrEnum):

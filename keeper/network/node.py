@@ -58,6 +58,7 @@ from keeper.node.dashboard.overview import Overview
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.node.monitoring.overdue import OverdueWork
 from keeper.node.monitoring.overdue_causes import StoredCauses
+from keeper.node.services import ServiceHost, Services
 from keeper.node.startup import wait_for_endpoints
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -101,6 +102,8 @@ class Node(BaseNode):
         keys: Keys,
         kdf_cost: KdfCost = PRODUCTION_KDF_COST,
         record: Callable[[int], BinaryIO] | None = None,
+        *,
+        register_services: Callable[[ServiceHost, Services], object],
     ) -> None:
         """Build the long-lived components without starting them.
 
@@ -110,6 +113,7 @@ class Node(BaseNode):
             keys: this keeper's decrypted keys.
             kdf_cost: the key derivation cost for new key files.
             record: opens the file that records an epoch's consensus inputs, or None.
+            register_services: adds the guard and the liquidators of third-party venues.
 
         Raises:
             LocalError: a setting, the store or an address cannot be used.
@@ -124,6 +128,7 @@ class Node(BaseNode):
                 remedy=f'add [chains.{missing[0]}] with rpc = ["http://…"]',
             )
         self._kdf_cost, self._record = kdf_cost, record
+        self._register_services = register_services
         super().__init__(config, keys, (chain.id for chain in network.chains))
 
     def _compose(self) -> None:
@@ -203,8 +208,7 @@ class Node(BaseNode):
             can_settle=self._can_settle,
             books=Books(config.quotes, quoted_markets(network)),
         )
-        # Liquidates on the external venues in the settings, such as Aave.
-        self.venues = self._venue_manager(config, evm_chains, keys.address)
+        self._register_services(self._service_host(evm_chains), self.services)
         self.slasher = Slasher(network, EvidenceSubmitter(self.store, self.executor, self.watchers))
         self.epochs = EpochManager(self.parts, config, self._kdf_cost)
         self.equivocations = 0
@@ -213,11 +217,10 @@ class Node(BaseNode):
             self.p2p,
             self.epochs,
             self.light_clients,
-            self.venues.status,
+            self.services,
             lambda: self.equivocations,
             lambda: self.reachability.result,
         )
-        self._add_guard(evm_chains)
         status_sources = (network_status.status, self._guards_status, self.policies.status)
         self.status = StatusRoutes(
             config.node.mode,
@@ -280,8 +283,8 @@ class Node(BaseNode):
 
     def _guards_status(self) -> Json[GuardsStatus]:
         return GuardsStatus(
-            guards=self.guard.status(),
-            served=self._served_rows(),
+            guards=self.services.rows("guards"),
+            served=self.services.rows("served"),
             standby=self._standby_report.status() if self.parts.standby.chains else None,
         ).json()
 
@@ -336,7 +339,7 @@ class Node(BaseNode):
             self.config.http.host, self.config.http.port, self.routes(), self.config.http.names
         )
         restarting = self.restarter.run
-        with closing(self.store), self.loop_lag:
+        with closing(self.store), closing(self.services), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
                 on_unreached = {
@@ -358,12 +361,9 @@ class Node(BaseNode):
                     nursery.start_soon(restarting, "exchanges' books", self.parts.books.run)
                 nursery.start_soon(restarting, "gas monitor", self.gas.run)
                 nursery.start_soon(restarting, "dashboard", self.overview.run)
-                nursery.start_soon(self.venues.run)
-                nursery.start_soon(self.guard.run)
-                nursery.start_soon(self._watch_intents)
-                nursery.start_soon(self._serve_published_orders)
+                nursery.start_soon(self.services.run)
                 nursery.start_soon(self._serve_standby_orders)
-                nursery.start_soon(self._report_liveness)
+                nursery.start_soon(self.heartbeat.run)
                 nursery.start_soon(self._table_sync.run)
                 await self._until_members_known()
                 self._admit_now()  # before any message, so that no peer meets an empty registry

@@ -3,8 +3,7 @@
 from msgspec import UNSET, UnsetType
 
 from keeper.common.json_object import ApiObject, Json
-from keeper.guard.status import GuardRow
-from keeper.node.api.objects import VenueRows
+from keeper.node.api.objects import ServiceRows
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.queries.objects import OrderAuctionRow
 from p2p.port import Role
@@ -92,7 +91,7 @@ class NetworkKeeperStatus(ApiObject, rename={"senders": "lanes", "venues": "desk
     seals: int  # the sealed views in its archive
     senders: dict[str, bytes]  # the sending account of each role
     chains: dict[str, Json[NetworkChain]]  # by chain ID
-    venues: VenueRows  # the liquidators on third-party venues
+    venues: ServiceRows  # the liquidators, each a `VenueRow` or an `UnopenedVenue`
     evidence: int  # the equivocations that it has proven
     peers: list[Json[PeerRow]]  # its peers
 
@@ -152,8 +151,8 @@ class DutiesSection(ApiObject, rename={"caption": "say"}):
 class GuardsStatus(ApiObject):
     """The keys of `/status` on a network keeper that describe protected loans."""
 
-    guards: list[Json[GuardRow]]  # the guarded accounts
-    served: list[Json[GuardRow]]  # other people's accounts, with `[guard] serve_published`
+    guards: ServiceRows  # a `GuardRow` for each guarded account
+    served: ServiceRows  # the same for other people's accounts, with `[guard] serve_published`
     standby: Json[StandbyStatus] | None  # null in a network without standby orders
 
 

@@ -15,7 +15,7 @@ from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size, price_d
 from keeper.network.auction_record import auctions_of
 from keeper.network.live.income import liquidation_entry
 from keeper.node.income.ledger import IncomeLedger
-from keeper.policy_runtime.recorder import Recorder
+from keeper.node.policy_runtime.recorder import Recorder
 from keeper.snapshot.application import decode_payload
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import decode_reveal

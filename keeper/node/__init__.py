@@ -1,5 +1,5 @@
-"""The standalone keeper, and the API, dashboard, alerts and doctor that every node has.
+"""The base of both products: the API, dashboard, alerts, doctor and policies of every keeper.
 
-Code that only a network node runs belongs in keeper/network. Code for a specific venue or bridge
-belongs in its own package.
+Code that only a member of a network runs belongs in keeper/network. The guard and the liquidator
+lie above this package, and register with it (`services.py`).
 """

@@ -5,23 +5,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-import trio
-
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Chain
 from keeper.common.condition import Condition, Reporter, unknown
-from keeper.common.errors import LocalError
-from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
-from keeper.guard.background import TICK_S
-from keeper.guard.status import GuardRow
-from keeper.guard.wiring import build_guard
-from keeper.liquidator.manager import VenueManager
 from keeper.node.api.status import Health
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.overview import (
     POLL_S,
     Accounts,
@@ -32,21 +22,19 @@ from keeper.node.dashboard.overview import (
 )
 from keeper.node.dashboard.policies import PolicyDashboard
 from keeper.node.monitoring.conditions import Alert, Monitor
-from keeper.node.monitoring.heartbeat import HeartbeatSender, announce_stop
+from keeper.node.monitoring.heartbeat import HeartbeatSender
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
 from keeper.node.monitoring.node_checks import Disk
-from keeper.node.monitoring.notifier import Notifier, setup_steps
+from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.restarts import Restarter
-from keeper.policy_runtime.recorder import Recorder
+from keeper.node.policy_runtime.recorder import Recorder
+from keeper.node.services import ServiceHost, Services
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import SenderRole
-from keeper.transactions.signing.accounts import account_of
 
 if TYPE_CHECKING:
     from keeper.chain.light_client.service import LightClientService
-    from keeper.guard.orders.funding.published import PublishedOrderService
 
 
 class NodeDashboard(PageSource, Protocol):
@@ -62,7 +50,7 @@ class NodeDashboard(PageSource, Protocol):
 
 
 class BaseNode(ABC):
-    """Opens the store, and builds the chain clients, the guard and the dashboard.
+    """Opens the store, and builds the chain clients and the dashboard.
 
     A subclass adds its own components in `_compose`.
 
@@ -71,10 +59,8 @@ class BaseNode(ABC):
     """
 
     executor: Executor
-    _searches_loans = True
     recorder: Recorder
     dashboard: NodeDashboard
-    venues: VenueManager
 
     def __init__(self, config: Config, keys: Keys, chains: Iterable[ChainId]) -> None:
         self.config, self.keys = config, keys
@@ -82,6 +68,7 @@ class BaseNode(ABC):
         self.loop_lag = LoopLagMonitor(self.metrics)
         self.restarter = Restarter()
         self.monitor = Monitor()
+        self.services = Services()
         # The dashboard's last poll is recent enough for the heartbeat, which saves CPU time.
         self.heartbeat = HeartbeatSender(
             config.notify.heartbeat, partial(self.monitor.health, POLL_S + 1)
@@ -99,8 +86,7 @@ class BaseNode(ABC):
             self.monitor.reporters += (
                 self,
                 *self._reporters(),
-                self.venues,
-                self._guard_dashboard,
+                *self.services.reporters,
                 self.policies,
                 Disk(config.home),
                 self.restarter,
@@ -111,6 +97,7 @@ class BaseNode(ABC):
             self.recorder.on_result = self.policies.results.on_entry
         except BaseException:
             self.store.close()  # otherwise a restart would find it locked
+            self.services.close()
             if hasattr(self, "recorder"):
                 self.recorder.close()
             raise
@@ -132,8 +119,9 @@ class BaseNode(ABC):
         return self.overview.critical_alerts()
 
     def store_unsaved(self) -> None:
-        """Write the rescues that the guard sent during a storage outage."""
-        self.guard.journal.store_unsaved()
+        """Write what the services did during a storage outage, such as the guard's rescues."""
+        for store in self.services.after_outage:
+            store()
 
     def conditions(self) -> Iterator[Condition]:
         """Report each light client that has neither a first result nor an error yet."""
@@ -141,11 +129,6 @@ class BaseNode(ABC):
             if service.client is None and not service.last_error:
                 cause = f"the light client of chain {chain} has not verified a header yet"
                 yield unknown("starting", str(chain), cause)
-
-    async def _report_liveness(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.heartbeat.run)
-            await announce_stop(self.config.notify, self.guard, self.dashboard.name)
 
     def _light_client(self, chain: ChainId) -> LightClientService:
         from keeper.chain.light_client.service import light_client_of  # only if one is configured
@@ -170,69 +153,19 @@ class BaseNode(ABC):
     def _record_header(self, network: bytes) -> dict[str, str]:
         return {"network": network.hex(), "keeper": self.keys.address.hex()}
 
-    def _add_guard(self, chains: Mapping[ChainId, EvmChain]) -> None:
-        funding_account = account_of(self.keys, SenderRole.SETTLEMENT)
-        self.guard = build_guard(self.config, chains, self.executor, funding_account, self.metrics)
-        self._guard_chains = chains
-        self._published: PublishedOrderService | None = None
-        self._guard_dashboard = GuardDashboard(
-            self.guard,
-            self._events,
-            lambda title, *rest: self._notifier.announce(
-                f"{self.dashboard.name()}: {title}", *rest
-            ),
-        )
-
-    async def _watch_intents(self) -> None:
-        """Follow the loans of the guarded addresses, once there is one."""
-        while not self.guard.owners:  # noqa: ASYNC110 another process adds them
-            await trio.sleep(TICK_S)
-        from keeper.guard.setup.watch import IntentWatch  # other keepers do not load its code
-
-        watch = IntentWatch(self.config.home, self.guard, self._guard_chains)
-        self._guard_dashboard.intents = watch
-        await watch.run(searches=self._searches_loans)
-
-    async def _serve_published_orders(self) -> None:
-        """Execute other people's published orders, if the settings ask for it."""
-        if not self.config.guard.serve_published:
-            return
-        from keeper.guard.orders.funding.published import PublishedOrderService
-
-        async def serve() -> None:
-            sender = account_of(self.keys, SenderRole.URGENT)
-            try:
-                self._published = PublishedOrderService(
-                    self.config,
-                    self._guard_chains,
-                    self.executor,
-                    sender,
-                    lambda: self.guard.owners,
-                )
-            except LocalError as error:  # it must not stop the keeper, which guards its own loans
-                raise ValueError(str(error)) from error
-            self._guard_dashboard.published = self._published
-            await self._published.run()
-
-        await self.restarter.run("service for published orders", serve)
-
-    def _served_rows(self) -> list[Json[GuardRow]]:
-        return self._published.guard.status() if self._published else []
-
-    def _venue_manager(
-        self, config: Config, chains: Mapping[ChainId, Chain], sender: bytes
-    ) -> VenueManager:
-        """Return the liquidators of a configuration. They skip the guarded accounts."""
-        return VenueManager(
-            config,
+    def _service_host(self, chains: Mapping[ChainId, EvmChain]) -> ServiceHost:
+        return ServiceHost(
+            self.config,
+            self.keys,
             chains,
             self.store,
             self.executor,
-            sender,
-            self.recorder.put,
             self.metrics,
-            guarded=lambda: self.guard.owners,
-            on_price=lambda venue: self.guard.wake(venue),
+            self._events,
+            self._notifier,
+            self.restarter,
+            self.recorder.put,
+            lambda: self.dashboard.name(),  # the dashboard is built after the services
         )
 
     def _add_overview(
@@ -241,21 +174,23 @@ class BaseNode(ABC):
         subject: SubjectText = subject_text,
         sources: Iterable[PageSource] = (),
     ) -> None:
-        """Build the dashboard. It lists the guarded accounts before `accounts`."""
+        """Build the dashboard. It lists the services' accounts before `accounts`."""
+        services = self.services
+        sentences = (
+            *services.sentences,
+            self.dashboard.status_sentence,
+            self.policies.status_sentence,
+        )
         self.overview = Overview(
             self.dashboard.name,
             self.keys.address,
             self._events,
             self.monitor.conditions,
-            (self.dashboard, *sources, self._guard_dashboard, self.policies),
-            (self._guard_dashboard, *accounts),
-            lambda: (
-                self._guard_dashboard.status_sentence()
-                + self.dashboard.status_sentence()
-                + self.policies.status_sentence()
-            ),
+            (self.dashboard, *sources, *services.sections, self.policies),
+            (*services.accounts, *accounts),
+            lambda: "".join(sentence() for sentence in sentences),
             self._notifier,
             self.metrics,
             subject=subject,
-            setup=lambda: setup_steps(self.config.notify) if self.guard.owners else (),
+            setup=lambda: [step for steps in services.setup_steps for step in steps()],
         )

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.common.errors import ConfigError, LocalError
-from keeper.policy_runtime.control import PolicyControl
+from keeper.node.policy_runtime.control import PolicyControl
 from keeper.settings import config
 from keeper.settings.sections import MODES
 from keeper.venues.settings import venues_of

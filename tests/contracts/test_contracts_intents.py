@@ -16,7 +16,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.order import filled_event
 from keeper.network.claims import ClaimKind, KeeperClaim
-from keeper.node.holdings import WalletToken
+from keeper.node.wallet_token import WalletToken
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from tests.support.contracts import (

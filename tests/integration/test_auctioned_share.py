@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.devnet.cluster import KeeperProcess
-from keeper.node.doctor import liquidator
+from keeper.liquidator import doctor as liquidator
 from keeper.node.doctor.finding import Grade
 from keeper.settings import config
 from keeper.transactions.sessions.session import open_session

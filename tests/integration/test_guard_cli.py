@@ -16,11 +16,11 @@ from keeper.common.errors import LocalError
 from keeper.devnet.chains import free_port
 from keeper.guard.setup.context import GuardContext
 from keeper.node.backup import restore, save
-from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings import home as home_folder
 from keeper.settings.encryption_key import remember_public_key
 from keeper.settings.sections import Http
+from keeper.standalone.node import StandaloneNode
 from keeper.venues import close_contract
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.lending import E8, ETHER, USD, Lending, lending, open_emode

@@ -12,10 +12,10 @@ from keeper.devnet.chains import free_port
 from keeper.guard.loans import helper_contracts
 from keeper.guard.orders.typed_data import contract_address
 from keeper.guard.setup.context import GuardContext
-from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings.editing import change_settings
 from keeper.settings.sections import Http
+from keeper.standalone.node import StandaloneNode
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.loans import repay_helper
 from tests.integration.test_guard_cli import OWNER, create_home, keeper

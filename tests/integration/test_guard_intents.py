@@ -14,10 +14,10 @@ from keeper.common.condition import State
 from keeper.common.schedule import Backoff
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.protocols.uniswap import deploy_uniswap
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.search import read_facts
 from keeper.guard.setup.watch import IntentWatch
-from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.transactions.sessions.session import open_session
 from keeper.venues.deployments import section_of
 from tests.integration.test_guard_setup import OWNER, borrower, create_home, stored, while_mining

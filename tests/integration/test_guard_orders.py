@@ -24,7 +24,9 @@ from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.guard.discovery.funds import find_funds
+from keeper.guard.doctor import examine
 from keeper.guard.drafts import draft_of
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding import transfers
@@ -48,8 +50,6 @@ from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.sources.port import GuardedLoan, LendingReading
 from keeper.guard.sources.signed_order import RETRIED
 from keeper.guard.store import GuardStore, encode
-from keeper.node.dashboard.guard_alerts import AccountConditions
-from keeper.node.doctor.guard import examine
 from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor

@@ -8,6 +8,7 @@ import trio
 from keeper.common.abi import calldata
 from keeper.common.condition import State
 from keeper.common.storage.store import Store
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.permits import held_orders
@@ -15,7 +16,6 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.store import GuardStore
-from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, TransactionRequest
 from tests.integration.test_guard_orders import ETHER_LIMITS, FALLEN, OWNER, loaned

@@ -13,10 +13,10 @@ from keeper.chain.evm import codec
 from keeper.cli.main import app
 from keeper.devnet.chains import free_port
 from keeper.devnet.contract_harness import ContractHarness
-from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings import home as home_folder
 from keeper.settings.sections import Http
+from keeper.standalone.node import StandaloneNode
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import sender_for
 from keeper.venues.loans import repay_helper

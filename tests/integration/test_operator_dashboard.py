@@ -10,13 +10,14 @@ import pytest
 import trio
 
 from keeper.common.formatting import short
+from keeper.liquidator.dashboard import venue_rows
 from keeper.margin.book import Book
 from keeper.node.monitoring.alerts import Urgency
 from policies.records.income import IncomeEntry, IncomeKind
 from tests.support.browser import Browser
 from tests.support.clearing_model import A
 from tests.support.dashboard import DashboardFixture, served
-from tests.unit.node.dashboard.test_status_text import DESK
+from tests.unit.cli.test_status_text import DESK
 
 READY = "return !document.querySelector('#rest').hidden"
 WIDTHS = (1440, 900, 390)
@@ -27,7 +28,7 @@ HEDGED = {"coin": "ETH", "says": "ETH is 8,000.00 USD long of at most 18,000.00:
 def shop(tmp_path: Path) -> DashboardFixture:
     """Return a keeper that has liquidated somebody and whose neighbour is slow."""
     shop = DashboardFixture(tmp_path)
-    shop.status.venue_statuses = lambda: [DESK]
+    shop.status.services.venues.append(lambda: venue_rows([DESK]))
     shop.work.hedger = SimpleNamespace(status=lambda: {"coins": [HEDGED]})
     shop.report()
     shop.poll()

@@ -12,16 +12,16 @@ from typer.testing import CliRunner
 
 from keeper.cli.common.keeper_api import is_running
 from keeper.cli.main import app
+from keeper.cli.status_text import policy_text
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.node import supervisor
 from keeper.node.dashboard.policies import PolicyDashboard
-from keeper.node.dashboard.status_text import policy_text
 from keeper.node.doctor import home as doctor
-from keeper.policy_runtime.control import control_of
-from keeper.policy_runtime.instance import PolicyInstance
-from keeper.policy_runtime.swap import SwapAnswer, SwapRequest
-from keeper.policy_runtime.versions import DeployedCode, VersionStore
+from keeper.node.policy_runtime.control import control_of
+from keeper.node.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.swap import SwapAnswer, SwapRequest
+from keeper.node.policy_runtime.versions import DeployedCode, VersionStore
 from keeper.settings import config
 from policies.api import Act, MarketView
 from policies.sandbox import discovery
@@ -120,7 +120,7 @@ class Keeper:
 @pytest.fixture
 def keeper(tmp_path, monkeypatch):
     for module in ("control", "instance"):
-        monkeypatch.setattr(f"keeper.policy_runtime.{module}.POLL_S", 0.1)
+        monkeypatch.setattr(f"keeper.node.policy_runtime.{module}.POLL_S", 0.1)
     with structlog.testing.capture_logs() as logs:
         made = Keeper(tmp_path)
         made.logs = logs

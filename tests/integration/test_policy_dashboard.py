@@ -8,8 +8,8 @@ from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.node.dashboard.policies import PolicyDashboard
 from keeper.node.income.ledger import IncomeLedger
-from keeper.policy_runtime.control import control_of
-from keeper.policy_runtime.versions import CodeVersion
+from keeper.node.policy_runtime.control import control_of
+from keeper.node.policy_runtime.versions import CodeVersion
 from policies.api import Act, Wide
 from policies.records.auction import AuctionRecord
 from policies.records.format import Decided, ReceiptEntry, UncertifiedBid

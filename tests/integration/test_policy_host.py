@@ -18,7 +18,7 @@ import trio.testing
 
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Answer, Skip
 from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import VIOLATIONS

@@ -11,7 +11,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.policy.app import app
-from keeper.policy_runtime.signal_store import SignalStore
+from keeper.node.policy_runtime.signal_store import SignalStore
 from policies.api import MAX_SIGNALS, Signal
 from policies.data import signals as signal_files
 from policies.records.folder import RecordFolder

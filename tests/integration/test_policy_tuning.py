@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 import policies
 from keeper.cli.main import app
-from keeper.policy_runtime.versions import VersionStore
+from keeper.node.policy_runtime.versions import VersionStore
 from keeper.settings import config, template
 from keeper.settings.editing import change_settings
 from policies.api import LiquidationPolicy, setting

@@ -15,12 +15,12 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.doctor.finding import Finding, Grade
-from keeper.node.standalone import StandaloneNode
 from keeper.node.supervisor import locked
 from keeper.settings import config, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
+from keeper.standalone.node import StandaloneNode
 from keeper.transactions.request import SenderRole, TransactionRequest
 from keeper.web.client import get_json
 from tests.support.anvil import chain_of

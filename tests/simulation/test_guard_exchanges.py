@@ -20,13 +20,13 @@ from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid import ledger
 from keeper.guard.adapters import exchange_order_tests
+from keeper.guard.dashboard.alerts import AccountConditions, remedy_of
+from keeper.guard.dashboard.portfolio import carry_conditions, portfolio_section
+from keeper.guard.dashboard.sections import GuardDashboard
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.guard import GuardDashboard
-from keeper.node.dashboard.guard_alerts import AccountConditions, remedy_of
-from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.transactions.request import Mode

@@ -11,10 +11,10 @@ from keeper.common.units import USD
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import MAX_READS
+from keeper.guard.dashboard.portfolio import portfolio_section
 from keeper.guard.margin.venue import with_action
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
-from keeper.node.dashboard.portfolio import portfolio_section
 from keeper.transactions.request import Mode
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_pairs import KEEPER, LONG, LONG_KEY, SHORT, PairEnv, alerts

@@ -9,13 +9,13 @@ from keeper.common.abi import balance_of
 from keeper.common.condition import check
 from keeper.common.formatting import short
 from keeper.common.units import USD
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.guard.loans import directory
 from keeper.guard.loans.funding import approvals
 from keeper.guard.port import NOT_CHECKED, FundingSource, Reserve
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.guard.sources.port import LoanSource, SourceOffer
-from keeper.node.dashboard.guard_alerts import AccountConditions
 from tests.support.guard_memory_chains import AWAY, HOME, KEEPER, POOL, USDC, GuardEnv
 
 HELD = Call(USDC, balance_of(KEEPER))

@@ -38,6 +38,7 @@ from keeper.node.monitoring.conditions import Monitor
 from keeper.node.monitoring.gas_balance import GasBalance, GasBalanceMonitor
 from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.restarts import Restarter
+from keeper.node.services import Services
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, SignerSection
 from keeper.snapshot.archive import Archive
@@ -177,7 +178,7 @@ class DashboardFixture:
             ),
         )
         self.status = NetworkStatus(
-            self.parts, cast(Any, self.parts.p2p), self.epochs, {}, list, lambda: 0
+            self.parts, cast(Any, self.parts.p2p), self.epochs, {}, Services(), lambda: 0
         )
         config = Config(
             home=home,

@@ -33,12 +33,12 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
 from keeper.common.units import NO_DEBT, USD, BlockNumber, ChainId, Timestamp, Wei, symbol
+from keeper.guard.dashboard.sections import GuardDashboard
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.overview import POLL_S
 from keeper.node.monitoring.alert_tracker import (
     AlertRaised,

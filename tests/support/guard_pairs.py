@@ -19,6 +19,7 @@ from keeper.common.units import PPM, USD
 from keeper.devnet.exchanges.ledger import KEY_FILE, StandInAccount
 from keeper.guard.adapters.exchange import ExchangeVenue
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.delta_advice import sold_size
 from keeper.guard.margin.group_status import GroupStatus
@@ -29,7 +30,6 @@ from keeper.guard.port import GuardedVenue
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
-from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.settings.keys import address_of
 from keeper.transactions.request import Mode, SenderRole

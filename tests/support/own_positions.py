@@ -15,7 +15,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.devnet.drill.forks import ChainForks, fork_network
 from keeper.devnet.drill.solo_committee import SoloCommittee
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule

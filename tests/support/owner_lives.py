@@ -26,9 +26,9 @@ from pathlib import Path
 import trio
 
 from keeper.common.units import USD
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.service import Guard
-from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.conditions import Alert
 from tests.support.guard_pairs import KEEPER, LONG, SHORT, PairEnv

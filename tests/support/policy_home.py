@@ -9,8 +9,8 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.policy_runtime.control import control_of
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.control import control_of
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings import config
 from tests.support.timeouts import fail_after
 

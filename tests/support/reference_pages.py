@@ -27,6 +27,7 @@ from keeper.node.dashboard import objects as dashboard_objects
 from keeper.node.monitoring.alerts import NEVER_S, AlertKind, Urgency
 from keeper.node.monitoring.kinds import KIND_GROUPS
 from keeper.snapshot.queries import objects as snapshot_objects
+from keeper.standalone import objects as standalone_objects
 from p2p.scoring import POINTS, REJECTED_POINTS
 
 EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion")
@@ -307,6 +308,7 @@ or `act` (critical).
 """
 API_SECTIONS = {
     "Readiness and status": node_objects,
+    "Standalone keeper": standalone_objects,
     "Guard": guard_objects,
     "Liquidator": venue_objects,
     "Network keeper": network_objects,
@@ -342,7 +344,7 @@ def http_api() -> str:
 def _json_type(annotation: Any) -> str:
     origin, arguments = get_origin(annotation), get_args(annotation)
     if origin is Json:
-        return f"`{arguments[0].__name__}`"
+        return "object" if arguments[0] is Any else f"`{arguments[0].__name__}`"
     if origin in (Union, UnionType):
         kinds = " or ".join(_json_type(one) for one in arguments if one is not msgspec.UnsetType)
         return kinds + (", optional" if msgspec.UnsetType in arguments else "")

@@ -97,7 +97,7 @@ async def rehearse(
         raise typer.Exit(0 if await _simulate(guard, address, venue, as_json=as_json) else 1)
     # The other commands start sooner without these.
     from keeper.devnet.drill.guard.run import ForkRequest, rehearse_on_forks
-    from keeper.node.keyless import KeylessNode
+    from keeper.standalone.keyless import KeylessNode
 
     owner = parse_address_option(address, "ADDRESS")
     settings = AccountOptions((), floor, target, daily_limit)

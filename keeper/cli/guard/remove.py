@@ -35,7 +35,7 @@ from keeper.guard.setup.signing.requests import OwnerRequests, unwind_cancel_cal
 from keeper.guard.setup.signing.wallet import WalletPage
 from keeper.guard.setup.text import date_text
 from keeper.guard.store import UNCANCELLED, GuardStore
-from keeper.node.holdings import bridge_warnings
+from keeper.standalone.holdings import bridge_warnings
 
 
 @asynchronous

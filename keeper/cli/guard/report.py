@@ -16,6 +16,7 @@ from keeper.common.condition import Remedy
 from keeper.common.formatting import approx_dollars, duration, percent, ratio
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, USD
+from keeper.guard.dashboard.alerts import remedy_of
 from keeper.guard.drafts import draft_of
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
@@ -41,7 +42,6 @@ from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.review import review_once
 from keeper.guard.setup.text import date_text
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported
-from keeper.node.dashboard.guard_alerts import remedy_of
 from keeper.node.monitoring.notifier import setup_steps
 from keeper.venues.loans.gas_reserve import gas_remedy
 from keeper.venues.loans.trigger import VOLATILE_RULE, TriggerRule

@@ -44,7 +44,7 @@ from keeper.cli.policy.options import (
     user_errors,
     with_progress,
 )
-from keeper.policy_runtime.versions import VersionStore
+from keeper.node.policy_runtime.versions import VersionStore
 from keeper.settings.config import load
 from keeper.settings.promotion import promote_home
 from policies.api import Kind, MarketView

@@ -15,8 +15,8 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy.options import user_errors
 from keeper.common.errors import ConfigError
-from keeper.policy_runtime.swap import SwapAnswer, SwapRequest
-from keeper.policy_runtime.versions import CodeVersion, SourceWatch, VersionStore, is_built_in
+from keeper.node.policy_runtime.swap import SwapAnswer, SwapRequest
+from keeper.node.policy_runtime.versions import CodeVersion, SourceWatch, VersionStore, is_built_in
 from keeper.settings.config import Config, load
 from keeper.settings.promotion import name_policy
 from policies.api import Kind

@@ -10,7 +10,7 @@ import typer
 from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.cli.policy.control import HomeOption
 from keeper.cli.policy.options import user_errors
-from keeper.policy_runtime.signal_store import SignalStore
+from keeper.node.policy_runtime.signal_store import SignalStore
 from keeper.settings.config import load
 from policies.data.parsing import day_first, parse_time
 

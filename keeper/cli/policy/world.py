@@ -27,7 +27,7 @@ from keeper.cli.policy.options import (
 )
 from keeper.cli.policy.orders import FeeOption, FillingOption, HomeOption, OrdersOption
 from keeper.guard.chain_names import chain_id
-from keeper.policy_runtime.versions import SourceWatch, VersionStore
+from keeper.node.policy_runtime.versions import SourceWatch, VersionStore
 from keeper.settings import config
 from policies.api import USD, Kind
 from policies.backtest.costs import CHAINS, GWEI

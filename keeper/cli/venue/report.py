@@ -16,8 +16,8 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import sentence, short, truncated_dollars
 from keeper.common.storage.store import Store
 from keeper.liquidator.coverage import stored_coverage
+from keeper.liquidator.dashboard import coverage_text, scoreboard_text
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS, ScoreboardStore, Verdict, monthly
-from keeper.node.dashboard.venues import coverage_text, scoreboard_text
 from keeper.settings import config
 
 MAX_REASONS = 5

@@ -7,9 +7,9 @@ from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.output import console, print_table
 from keeper.common.formatting import sentence
 from keeper.liquidator.auction_share import sample_auctioned_ppm
+from keeper.liquidator.dashboard import auction_text
 from keeper.liquidator.reaction import EndpointTiming, SpeedChoice, measure_timing
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS
-from keeper.node.dashboard.venues import auction_text
 from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.settings import VenueSpec, open_venue
 

@@ -27,14 +27,14 @@ from keeper.common.hex_input import parse_address_option
 from keeper.common.storage.files import read_password
 from keeper.guard.chain_names import unread_text
 from keeper.network.claims import KeeperClaim
-from keeper.node.holdings import (
+from keeper.settings import config, keys
+from keeper.standalone.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     account_name,
     evm_chains,
     read_holdings,
 )
-from keeper.settings import config, keys
 from keeper.transactions.signing.accounts import account_of
 from keeper.transactions.signing.addresses import account_addresses
 from keeper.transactions.signing.key_derivation import role_key

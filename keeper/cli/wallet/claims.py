@@ -16,10 +16,10 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.network.claims import ClaimKind, KeeperClaim
 from keeper.network.margin_requests import MarginRequest, add_request
-from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
-from keeper.node.withdrawal import NATIVE
+from keeper.node.wallet_token import NATIVE
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
+from keeper.standalone.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.signing.accounts import account_of, sender_for
 

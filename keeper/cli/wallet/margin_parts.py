@@ -30,12 +30,12 @@ from keeper.margin.withdrawal_limits import (
 )
 from keeper.network.claims import KeeperClaim
 from keeper.network.margin_requests import add_request, read_requests
-from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME
 from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import Token
 from keeper.settings.waits import expected_waits, wait_text
+from keeper.standalone.holdings import ROLE_BY_ACCOUNT_NAME
 from keeper.transactions.signing.accounts import account_of
 
 POLL_S = 20.0

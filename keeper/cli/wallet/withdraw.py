@@ -32,16 +32,16 @@ from keeper.common.units import ChainId
 from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
 from keeper.network.claims import ClaimKind, KeeperClaim
-from keeper.node.holdings import (
+from keeper.node.wallet_token import NATIVE, WalletToken
+from keeper.settings import config, keys
+from keeper.standalone.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
-    WalletToken,
     account_name,
     evm_chains,
     read_holdings,
 )
-from keeper.node.withdrawal import NATIVE, WalletTransfer, withdrawal_call
-from keeper.settings import config, keys
+from keeper.standalone.withdrawal import WalletTransfer, withdrawal_call
 from keeper.transactions.signing.accounts import account_of, sender_for
 
 if TYPE_CHECKING:

@@ -2,5 +2,5 @@
 
 They carry decisions, awards, reports and bridge messages.
 
-Work on the keeper's own account is in keeper/policy_runtime.
+Work on the keeper's own account is in keeper/node/policy_runtime.
 """

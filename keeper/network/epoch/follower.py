@@ -40,7 +40,7 @@ from keeper.network.runners.filling.wiring import build_filler, connect_routing
 from keeper.network.runners.routing.runner import build_routing_runner
 from keeper.network.runners.standby.wiring import add_standby
 from keeper.network.status.snapshots import SnapshotRoutes
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication

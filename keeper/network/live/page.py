@@ -22,7 +22,7 @@ from keeper.network.live.scoreboard import LiveScoreboard
 from keeper.network.live.views import ViewTimeline
 from keeper.node.api.status import json_response
 from keeper.node.dashboard.overview import Overview
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.request import SenderRole

@@ -9,7 +9,7 @@ from itertools import islice
 from pathlib import Path
 
 from keeper.common.text import printable
-from keeper.policy_runtime.control import PolicyControl
+from keeper.node.policy_runtime.control import PolicyControl
 from policies.api import Kind
 
 FOLDER = "policy-names"

@@ -15,8 +15,8 @@ from typing import Protocol
 import trio
 
 from keeper.network.runners.context import NodeContext
-from keeper.policy_runtime.control import control_of
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.control import control_of
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.config import Config
 from keeper.snapshot.derive import Snapshot
 from policies.api import MarketView

@@ -50,7 +50,6 @@ from keeper.node.dashboard.objects import (
     TripRow,
 )
 from keeper.node.dashboard.routing_history import RoutingHistory
-from keeper.node.dashboard.venues import venue_rows
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.config import Config
@@ -212,7 +211,7 @@ class NetworkDashboard:
             caption=summary,
             members=rows,
             chains=[self._chain(c) for c in self._parts.watchers],
-            venues=venue_rows(self._status.venue_statuses()),
+            venues=self._status.services.venue_rows(),
             hedged=_hedged(work),
             has_live_page=True,
             pools=self._pools(),

@@ -27,7 +27,7 @@ from keeper.network.objects import (
     WaitRow,
 )
 from keeper.network.status.reachability import UNCHECKED, Reachability
-from keeper.node.api.objects import VenueRows
+from keeper.node.services import Services
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.request import SenderRole
@@ -45,7 +45,7 @@ class NetworkStatus:
         p2p: the libp2p host.
         epochs: provides the active epoch and this keeper's role in it.
         light_clients: the light client of each chain that has one.
-        venue_statuses: returns the status of the venue liquidators.
+        services: supply the rows of the liquidators on third-party venues.
         equivocations: returns the number of equivocations that this node has proven.
         reachability: returns whether peers could connect back to this node at the latest check.
     """
@@ -56,15 +56,15 @@ class NetworkStatus:
         p2p: Libp2pNetwork,
         epochs: EpochManager,
         light_clients: Mapping[ChainId, LightClientService],
-        venue_statuses: Callable[[], VenueRows],
+        services: Services,
         equivocations: Callable[[], int],
         reachability: Callable[[], Reachability] = lambda: UNCHECKED,
     ) -> None:
         self.reachability = reachability
         self._parts, self._p2p, self._epochs = parts, p2p, epochs
-        self._light_clients, self.venue_statuses, self._equivocations = (
+        self._light_clients, self.services, self._equivocations = (
             light_clients,
-            venue_statuses,
+            services,
             equivocations,
         )
 
@@ -120,7 +120,7 @@ class NetworkStatus:
             seals=seals,
             senders={role.value: account_of(parts.keys, role) for role in SenderRole},
             chains={str(chain): self._chain(chain) for chain in parts.watchers},
-            venues=self.venue_statuses(),
+            venues=self.services.rows("venues"),
             evidence=self._equivocations(),
             peers=[peer_status(row) for row in self._p2p.peers()],
         ).json()

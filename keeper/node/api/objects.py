@@ -1,10 +1,11 @@
 """The objects of /readyz, and those of /status that the node itself supplies."""
 
-from keeper.common.json_object import ApiObject, Json
-from keeper.guard.status import GuardRow
-from keeper.liquidator.objects import UnopenedVenue, VenueRow
+from typing import Any
 
-VenueRows = list[Json[VenueRow] | Json[UnopenedVenue]]
+from keeper.common.json_object import ApiObject, Json
+
+ServiceRows = list[Json[Any]]
+"""Objects that the guard or the liquidator declares."""
 
 
 class ReadinessEntry(ApiObject):
@@ -36,31 +37,6 @@ class KeeperStatus(ApiObject):
     version: str  # the keeper's release
     mode: str  # `off`, `shadow`, `dry` or `live`
     health: Json[HealthStatus]  # the readiness
-
-
-class StandaloneChain(ApiObject, rename={"error": "trouble"}):
-    """A chain that a standalone keeper reads."""
-
-    head: int | None  # the newest block's number
-    final: int | None  # the newest final block's number
-    age_s: int | None  # the age of the newest block
-    error: str  # why the chain cannot be followed
-    warnings: list[str]  # problems with its endpoints
-    calls_a_day: int  # the rate of RPC calls
-
-
-class StandaloneStatus(ApiObject, rename={"senders": "lanes", "venues": "desks"}):
-    """The further keys of `/status` on a standalone keeper."""
-
-    address: bytes  # the keeper's address
-    phase: str  # always `alone`
-    keccak: str  # the hash library in use
-    senders: dict[str, bytes]  # the sending account of each role
-    chains: dict[str, Json[StandaloneChain]]  # by chain ID
-    venues: VenueRows  # the liquidators
-    guards: list[Json[GuardRow]]  # the guarded accounts
-    served: list[Json[GuardRow]]  # other people's accounts, with `[guard] serve_published`
-    peers: list[str]  # always empty
 
 
 class PolicyRow(ApiObject):

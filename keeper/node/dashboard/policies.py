@@ -20,9 +20,9 @@ from keeper.node.api.objects import PoliciesStatus, PolicyRow
 from keeper.node.dashboard.objects import InventoryRow, LossRow, PoliciesSection, PolicyStateRow
 from keeper.node.income.ledger import HOUR_MS, IncomeLedger
 from keeper.node.monitoring.alerts import Urgency
+from keeper.node.policy_runtime.control import KindControl, control_of
+from keeper.node.policy_runtime.results import BIDS, PREDICTED, WON, PolicyResults
 from keeper.node.reload import refusal
-from keeper.policy_runtime.control import KindControl, control_of
-from keeper.policy_runtime.results import BIDS, PREDICTED, WON, PolicyResults
 from keeper.settings.config import Config
 from policies.api import Kind
 from policies.records.losses import LOSS_LABELS, Loss

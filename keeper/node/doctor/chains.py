@@ -6,7 +6,7 @@ fastest endpoint ─┬▶ in a network: code, circuit breaker, price feeds, bon
 """
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from statistics import median_low
 from typing import Any, Protocol
@@ -19,7 +19,6 @@ from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.guard.wiring import sender_roles
 from keeper.node.doctor import endpoints
 from keeper.node.doctor.accounts import check_accounts
 from keeper.node.doctor.finding import EndpointCall, Finding, RpcCall, failure
@@ -67,13 +66,21 @@ async def examine(
     running: bool,
     rpc: RpcCall,
     network: NetworkChecks | None = None,
+    roles: Callable[[ChainId], Sequence[SenderRole]] = lambda _: tuple(SenderRole),
 ) -> ChainFindings:
-    """Check all chains; `running` is whether the keeper is running now."""
+    """Check all chains.
+
+    `running` is whether the keeper is running now. `roles` names the accounts that it sends from on
+    a chain without the network's contracts.
+    """
     findings = ChainFindings()
     parts: dict[ChainId, ChainFindings] = {}
 
     async def check(chain: ChainSpec) -> None:
-        parts[chain.id] = await _check_chain(settings, spec, chain, keys, running, rpc, network)
+        senders = tuple(SenderRole) if chain.contracts else roles(chain.id)
+        parts[chain.id] = await _check_chain(
+            settings, spec, chain, keys, running, rpc, network, senders
+        )
 
     async with trio.open_nursery() as nursery:
         for chain in spec.chains:
@@ -93,6 +100,7 @@ async def _check_chain(
     running: bool,
     rpc: RpcCall,
     network: NetworkChecks | None,
+    senders: Sequence[SenderRole],
 ) -> ChainFindings:
     if network is not None and chain.ledger:  # a Bitcoin-family chain
         return ChainFindings(
@@ -145,11 +153,10 @@ async def _check_chain(
         if keys is not None:
             estimates = stored_gas_estimates(settings.store_file)
             estimates.observe(chain.id, codec.is_amsterdam(head))  # that fork changes gas costs
-            # A keeper has one account per role. A standalone one uses only some of the roles.
             findings.findings += await check_accounts(
                 chain,
                 keys,
-                tuple(SenderRole) if chain.contracts else sender_roles(settings, chain.id),
+                senders,
                 call,
                 gas_units=estimates.largest(chain.id),
                 live=settings.node.mode == "live",

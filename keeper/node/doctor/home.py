@@ -11,7 +11,7 @@ from keeper.common.errors import FlowkeeperError, LocalError, StoreError
 from keeper.common.formatting import count
 from keeper.common.storage.store import Store
 from keeper.node.doctor.finding import Finding, failure, ok, warning
-from keeper.policy_runtime.versions import SourceWatch, VersionStore
+from keeper.node.policy_runtime.versions import SourceWatch, VersionStore
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config
 from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit

@@ -18,7 +18,7 @@ from keeper.common.storage.store import Store
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId
 from keeper.node.income.older_tables import has_older_earnings, take_older_income
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from policies.records.income import OWN, IncomeEntry, IncomeKind
 
 MAX_OWN_ENTRIES = 500_000

@@ -1,4 +1,4 @@
-"""Make a stopped guard noticeable: a periodic heartbeat, and a message at an orderly shutdown.
+"""Make a stopped keeper noticeable by a periodic heartbeat.
 
 A keeper that crashes or loses power cannot send a message. Only the heartbeat covers that case.
 The heartbeat also stops while /readyz fails, so that it never reports a keeper that cannot act.
@@ -6,21 +6,15 @@ The heartbeat also stops while /readyz fails, so that it never reports a keeper 
 
 import math
 from collections.abc import Callable
-from contextlib import suppress
 
 import structlog
 import trio
 
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
-from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.formatting import count
+from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.common.timing.clock import CLOCK
-from keeper.guard.service import Guard
 from keeper.node.api.status import Health
-from keeper.node.monitoring.notifier import send
-from keeper.node.reload import is_reloading
-from keeper.settings.sections import Notify
 from keeper.web.remote import Remote
 
 log = structlog.get_logger(__name__)
@@ -32,8 +26,6 @@ START_S = 20.0
 """A keeper that is not ready this long after its start leaves a gap, as after a failure."""
 REPORT_AFTER_S = 2 * INTERVAL_S
 """The heartbeat is reported as failing once its requests have failed for this long."""
-SHUTDOWN_TIMEOUT_S = 4.0
-"""How long a shutdown waits for its message."""
 
 
 class HeartbeatSender:
@@ -74,22 +66,6 @@ class HeartbeatSender:
             return [bad("notify", "", cause, step)]
         is_untried = self._url and self._requests.age_s == math.inf
         return [unknown("notify") if is_untried else ok("notify")]
-
-
-async def announce_stop(settings: Notify, guard: Guard, name: Callable[[], str]) -> None:
-    """Wait until cancelled, and then announce that the guard has stopped."""
-    try:
-        await trio.sleep_forever()
-    finally:
-        if settings.urls and guard.sends and not is_reloading():
-            title = f"{name()}: The guard has stopped"
-            accounts = count(len(guard.accounts), "account is", "accounts are")
-            body = f"{accounts} unprotected until the keeper runs again."
-            with trio.move_on_after(SHUTDOWN_TIMEOUT_S) as scope, suppress(ConfigError):
-                scope.shield = True
-                await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
-                    send, settings.urls, title, body, "failure", abandon_on_cancel=True
-                )
 
 
 async def _send_heartbeat(url: str) -> tuple[bool, str]:

@@ -1,6 +1,6 @@
 """The rules of the keepers' auctions: tasks, sealed bids, awards, bonds, slashing and rewards.
 
-The bidder's side is in keeper/policy_runtime.
+The bidder's side is in keeper/node/policy_runtime.
 
 Terms:
     task: a position to reduce, an order to fill, or a duty to take.

@@ -21,8 +21,9 @@ from keeper.common.storage import disk_reserve
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.node import Node
 from keeper.node import supervisor
-from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys, network
+from keeper.standalone.node import StandaloneNode
+from keeper.standalone.services import register_services
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.faults import clock
 from tests.support.faults.forks import PROCESS
@@ -36,7 +37,13 @@ def node_of(settings: config.Config, own_keys: keys.Keys) -> Node | StandaloneNo
     """Assemble a node as `keeper run` does."""
     if settings.standalone:
         return StandaloneNode(settings, own_keys)
-    return Node(settings, network.load(settings.network_file), own_keys, TEST_KDF_COST)
+    return Node(
+        settings,
+        network.load(settings.network_file),
+        own_keys,
+        TEST_KDF_COST,
+        register_services=register_services,
+    )
 
 
 class Machine:

@@ -18,7 +18,7 @@ from keeper.common.reasons import Reason
 from keeper.margin.columns import Margins
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.runners.auction.runner import AuctionRunner
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address, role_key
 from keeper.transactions.signing.web3signer import KEYS

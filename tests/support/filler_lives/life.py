@@ -9,7 +9,7 @@ from unittest.mock import patch
 import trio
 from msgspec.structs import replace
 
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.editing import change_settings
 from policies.api import MarketView
 from tests.support.faults import clock

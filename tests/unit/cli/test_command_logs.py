@@ -25,7 +25,7 @@ def test_a_dead_endpoint_gives_only_the_error(tmp_path, monkeypatch, capsys):
             with pytest.raises(SystemExit, match="1"):
                 main()
             out, err = capsys.readouterr()
-            structlog.get_logger("keeper.policy_runtime.instance").warning("policy_failed")
+            structlog.get_logger("keeper.node.policy_runtime.instance").warning("policy_failed")
         finally:
             structlog.configure(**before)
     assert out == ""

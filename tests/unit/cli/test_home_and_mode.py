@@ -17,11 +17,11 @@ from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.node import reload, startup
 from keeper.node.doctor import home as doctor
-from keeper.node.standalone import StandaloneNode
+from keeper.node.policy_runtime.control import PolicyControl
 from keeper.node.supervisor import locked
-from keeper.policy_runtime.control import PolicyControl
 from keeper.settings import config, keys
 from keeper.settings.promotion import name_policy
+from keeper.standalone.node import StandaloneNode
 from tests.support import conditions
 from tests.support.timeouts import fail_after
 

@@ -22,7 +22,7 @@ from keeper.liquidator.execution import ActResult
 from keeper.liquidator.limits import MAX_LOSS_PPM, act_fault, check_acts, max_profit
 from keeper.liquidator.runner import RunnerServices, VenueRunner
 from keeper.network.runners.auction.market_view import desired_bids_of
-from keeper.policy_runtime.reload import non_updatable_changes
+from keeper.node.policy_runtime.reload import non_updatable_changes
 from keeper.settings import config as configs
 from keeper.settings import template
 from keeper.snapshot.competition.tasks.task import LiquidationTask, Target

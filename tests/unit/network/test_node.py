@@ -13,6 +13,7 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.network.node import Node, native_price
 from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
+from keeper.standalone.services import register_services
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.clearing_model import NETWORK, A, B
 
@@ -28,10 +29,18 @@ async def test_a_guarded_account_that_cannot_be_read_fails_the_readiness(tmp_pat
         mode="live", p2p_port=4001, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
     settings = config.load(tmp_path / "home")
-    node = Node(settings, network.load(settings.network_file), keys, TEST_KDF_COST)
-    with closing(node.store), closing(node.guard):
+    registered = []
+    node = Node(
+        settings,
+        network.load(settings.network_file),
+        keys,
+        TEST_KDF_COST,
+        register_services=lambda *node_parts: registered.extend(register_services(*node_parts)),
+    )
+    with closing(node.store), closing(node.services):
         assert "guard" not in dict(node.status.health().reasons)
-        node.guard.watch([GuardedAccount(bytes(20), "removed", GuardSettings(10**6, 0, 10**6))])
+        account = GuardedAccount(bytes(20), "removed", GuardSettings(10**6, 0, 10**6))
+        registered[0].guard.watch([account])
         assert "guard" in dict(node.status.health().reasons)
         async with trio.open_nursery() as nursery:  # the recorder closes its file when it ends
             nursery.start_soon(node.recorder.run)

@@ -23,7 +23,7 @@ from keeper.node.backup import not_backed_up, save
 from keeper.node.backup_state import BackupState
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency
-from keeper.policy_runtime.versions import VersionStore
+from keeper.node.policy_runtime.versions import VersionStore
 from keeper.settings import config, keys
 from keeper.settings.encryption_key import PUBLIC_KEY_FILE, remember_public_key
 from keeper.snapshot.archive import Archive

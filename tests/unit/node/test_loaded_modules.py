@@ -14,7 +14,7 @@ from msgspec.structs import replace
 import keeper.cli.run
 from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.venues.loans.protocols import lending_protocol
-from keeper.node.standalone import StandaloneNode
+from keeper.standalone.node import StandaloneNode
 from keeper.settings import config, home
 from keeper.venues.deployments import section_of
 

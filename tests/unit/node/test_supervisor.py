@@ -18,11 +18,13 @@ from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network import node
-from keeper.node import standalone, startup, supervisor
+from keeper.node import startup, supervisor
 from keeper.node.log_writer import MAX_QUEUED_LINES, LogWriter
 from keeper.settings import config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Http, NodeSection, Notify
+from keeper.standalone import node as standalone
+from keeper.standalone.services import register_services
 from keeper.web import client
 from tests.support.clearing_model import NETWORK, ClearingEnv
 from tests.support.p2p_ports import free_ports
@@ -122,7 +124,7 @@ async def test_a_node_that_fails_to_build_closes_its_database(
     settings, keys = config.load(tmp_path), Keys(b"\1" * 32, b"\2" * 32)
     with pytest.raises(StoreBlockedError) as raised:  # `supervise` keeps the error while it waits
         standalone.StandaloneNode(settings, keys) if module is standalone else node.Node(
-            settings, network, keys
+            settings, network, keys, register_services=register_services
         )
     with closing(Store(settings.store_file)) as store:
         store.read("PRAGMA busy_timeout=0")

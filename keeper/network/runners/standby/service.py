@@ -20,7 +20,7 @@ from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder, KnownOrders
 from keeper.network.runners.standby.payouts import StandbyPayouts
 from keeper.node.monitoring.restarts import Restarter
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.duty_state import DutyAward, DutyResult, DutyTask

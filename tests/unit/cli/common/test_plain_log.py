@@ -11,7 +11,7 @@ from keeper.common.storage.store import Store
 from keeper.network.live.income import liquidation_entry
 from keeper.network.recorder import CompetitionRecorder
 from keeper.node.income.ledger import IncomeLedger, native_cost
-from keeper.policy_runtime.results import PolicyResults
+from keeper.node.policy_runtime.results import PolicyResults
 from keeper.snapshot.archive import Archive
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.endings import AwardEnded, Ending

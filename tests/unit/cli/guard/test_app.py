@@ -9,12 +9,12 @@ from keeper.cli.guard.accounts import parse_source
 from keeper.cli.guard.options import settings_of
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
+from keeper.guard.doctor import grade_account
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.status import AccountStatus
 from keeper.node.doctor.finding import Grade
-from keeper.node.doctor.guard import grade_account
 from keeper.settings import keys
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import account_of

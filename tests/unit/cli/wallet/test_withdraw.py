@@ -11,8 +11,9 @@ from keeper.cli.wallet.claims import collectable, margin_balances
 from keeper.common.errors import ConfigError
 from keeper.network.claims import ClaimKind, KeeperClaim
 from keeper.network.margin_requests import MarginRequest
-from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances, WalletToken
+from keeper.node.wallet_token import WalletToken
 from keeper.settings import keys
+from keeper.standalone.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
 from keeper.transactions.signing.accounts import account_of
 
 

@@ -10,7 +10,7 @@ import trio
 from msgspec import structs
 
 from keeper.guard.adapters.read_only import LighterVenue
-from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.web.transport import HttpResponse
 from tests.support.guard_pairs import SHORT, PairEnv, alerts

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from keeper.guard.doctor import _key_findings
 from keeper.guard.margin import directory
 from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import AccountReading, VenueReading
 from keeper.node.doctor.finding import Grade
-from keeper.node.doctor.guard import _key_findings
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_pairs import SHORT, PairEnv, alerts
 

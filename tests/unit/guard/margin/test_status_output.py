@@ -9,15 +9,15 @@ import trio
 from keeper.cli.guard.report import explanation
 from keeper.common.units import NO_DEBT, USD, ChainId
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits
+from keeper.guard.dashboard.sections import GuardDashboard
+from keeper.guard.doctor import grade_account
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.margin.matching import HedgeInputs, plan_hedged
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
-from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.doctor.finding import Grade
-from keeper.node.doctor.guard import grade_account
 from keeper.transactions.request import Mode
 from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.margin_account import MarginAccount, MarginHolding

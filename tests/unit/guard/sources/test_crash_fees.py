@@ -21,7 +21,7 @@ from keeper.guard.protection import assess
 from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.sources.own_bridge import OwnBridge, crash_fee_rise
 from keeper.guard.sources.own_funds import OwnFunds
-from keeper.node.holdings import _prepaid_delivery
+from keeper.standalone.holdings import _prepaid_delivery
 from keeper.venues.loans.balances import ChainFunds
 from keeper.venues.loans.gas_reserve import GasNeed
 from keeper.venues.loans.position import Position, TokenPosition

@@ -13,6 +13,7 @@ from keeper.chain.simulated import SimulatedChain
 from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
 from keeper.network.status import network_status
+from keeper.node.services import Services
 from tests.support.bitcoin_daemon import FakeDaemon, mined
 from tests.support.bitcoin_vault import COINS, HUB, Hub
 from tests.support.clearing_model import NETWORK, A
@@ -51,7 +52,9 @@ async def test_a_catch_up_shows_the_headers_and_then_the_scan(monkeypatch, autoj
     bitcoin = BitcoinChain(spec, ["daemon"], store, Hub(), HUB)
     watchers = {spec.id: Watcher(spec, bitcoin), A: Watcher(NETWORK.chain(A), SimulatedChain(A))}
     parts = MagicMock(watchers=watchers, **{"archive.counts.return_value": (0, 0)})
-    status = network_status.NetworkStatus(parts, MagicMock(), MagicMock(work=None), {}, list, int)
+    status = network_status.NetworkStatus(
+        parts, MagicMock(), MagicMock(work=None), {}, Services(), int
+    )
 
     def alerts():
         chains = status.status()["chains"]
@@ -84,5 +87,7 @@ def test_a_cause_is_shown_once_whatever_its_wording(
     chain = MagicMock(BitcoinChain, progress=progress, is_catching_up=is_catching_up)
     watcher = MagicMock(chain=chain, last_error=error, is_reading_history=is_reading_history)
     parts = MagicMock(watchers={A: watcher})
-    status = network_status.NetworkStatus(parts, MagicMock(), MagicMock(work=None), {}, list, int)
+    status = network_status.NetworkStatus(
+        parts, MagicMock(), MagicMock(work=None), {}, Services(), int
+    )
     assert status.last_error(A) == shown

@@ -4,13 +4,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from keeper.common.storage.store import Store
+from keeper.guard.dashboard.sections import GuardDashboard
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.event_log import (
     MAX_EVENTS,
     DashboardEvent,
     EventLog,
 )
-from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.monitoring.alerts import Urgency
 
 

@@ -16,7 +16,7 @@ from keeper.node.income import ledger
 from keeper.node.income.export import write_csv
 from keeper.node.income.ledger import IncomeLedger
 from keeper.node.income.transactions import book_venue_receipt
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import (
     Attempt,

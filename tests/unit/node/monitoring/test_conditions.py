@@ -18,10 +18,11 @@ from keeper.node.monitoring import gas_balance, heartbeat, notifier
 from keeper.node.monitoring.alerts import NEVER_S, Readiness, Urgency
 from keeper.node.monitoring.conditions import Monitor, alerts_of, readiness
 from keeper.node.monitoring.kinds import ALERT_KINDS
-from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import Notify
+from keeper.standalone.node import StandaloneNode
+from keeper.standalone.services import register_services
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import account_of
 from keeper.venues.deployments import section_of
@@ -91,7 +92,13 @@ def build(folder: Path, kind: str) -> Node | StandaloneNode:
     notify = Notify(("json://127.0.0.1:9",), least="soon", heartbeat="http://127.0.0.1:9/alive")
     settings = structs.replace(config.load(folder / "home"), notify=notify)
     if file:
-        return Node(settings, network.load(settings.network_file), keys, TEST_KDF_COST)
+        return Node(
+            settings,
+            network.load(settings.network_file),
+            keys,
+            TEST_KDF_COST,
+            register_services=register_services,
+        )
     venues = {"aave": section_of("aave_v3@ethereum") | {"chain": A}}
     return StandaloneNode(structs.replace(settings, venues=venues), keys)
 
@@ -116,7 +123,7 @@ async def watched(folder, kind, monkeypatch):
     monkeypatch.setattr(notifier, "receivers_of", list)
     monkeypatch.setattr(notifier, "deliver", deliver)
     monkeypatch.setattr(trio.to_thread, "run_sync", inline)
-    with closing(node.store), closing(node.guard), closing(node.recorder):
+    with closing(node.store), closing(node.services), closing(node.recorder):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.overview.run)
             nursery.start_soon(node.heartbeat.run)

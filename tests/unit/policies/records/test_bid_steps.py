@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from keeper.cli.policy.app import app
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.policy_runtime.results import PolicyResults
+from keeper.node.policy_runtime.results import PolicyResults
 from policies.api import USD, Act, MarketView, Wide
 from policies.records.format import RecordWriter, Viewed, decisions_bytes
 from policies.records.tasks import tasks_of

@@ -17,6 +17,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Fees, Simulation
 from keeper.chain.reads import ReadResults
+from keeper.cli.status_text import rows
 from keeper.common.abi import balance_of
 from keeper.common.chains.facts import FACTS, crash_fee, crash_refusal
 from keeper.common.errors import RemoteFault
@@ -36,9 +37,8 @@ from keeper.network.runners.standby.service import StandbyService
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.network.status.standby import StandbyReport
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.status_text import rows
 from keeper.node.monitoring.restarts import Restarter
-from keeper.policy_runtime.control import control_of
+from keeper.node.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions import fees

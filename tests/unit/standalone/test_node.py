@@ -16,9 +16,9 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.wiring import open_store
 from keeper.node.monitoring import gas_balance
 from keeper.node.monitoring.conditions import alerts_of
-from keeper.node.standalone import StandaloneNode
 from keeper.settings import config
 from keeper.settings import home as home_folder
+from keeper.standalone.node import StandaloneNode
 from keeper.venues.deployments import section_of
 from p2p.frost.keyfile import TEST_KDF_COST
 
@@ -26,7 +26,7 @@ from p2p.frost.keyfile import TEST_KDF_COST
 @pytest.fixture
 def home(tmp_path, monkeypatch):
     """Return the settings of a home with a venue whose plug-in is missing, and its keys."""
-    monkeypatch.setattr("keeper.policy_runtime.recorder.RecordFolder", Mock())
+    monkeypatch.setattr("keeper.node.policy_runtime.recorder.RecordFolder", Mock())
     keys = home_folder.create(
         tmp_path / "home", None, {1: ("http://127.0.0.1:1",)}, "secret", mode="shadow",
         p2p_port=None, http_port=9640, work=TEST_KDF_COST,

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 import trio
 
-from keeper.policy_runtime.versions import CodeVersion
+from keeper.node.policy_runtime.versions import CodeVersion
 from policies.api import Act, Decision, MarketView
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 from policies.views import has_work

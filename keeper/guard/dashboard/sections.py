@@ -26,6 +26,8 @@ from keeper.common.formatting import (
 from keeper.common.json_object import Json
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import PPM, USD, ChainId
+from keeper.guard.dashboard.alerts import AccountConditions
+from keeper.guard.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.guard.history import phase_of
 from keeper.guard.margin.directory import lending_of
 from keeper.guard.margin.venue import UNREPORTED
@@ -36,7 +38,6 @@ from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
-from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.node.dashboard.objects import (
     GuardFundsSection,
     GuardGasRow,
@@ -48,7 +49,6 @@ from keeper.node.dashboard.objects import (
     StateRow,
 )
 from keeper.node.dashboard.overview import SPARKLINE_POINTS
-from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GAS_GRADES
 from keeper.venues.loans.gas_reserve import GasNeed, gas_remedy

@@ -36,6 +36,7 @@ from keeper.guard.store import GuardStore
 from keeper.liquidator.limits import MAX_ACTS
 from keeper.liquidator.scores import stored_gas_wei
 from keeper.node.monitoring import gas_balance
+from keeper.node.wallet_token import WalletToken
 from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.transactions.ledger import TransactionLedger, stored_gas_estimates
@@ -50,15 +51,6 @@ ROLE_BY_ACCOUNT_NAME = {name: role for role, name in ACCOUNT_NAMES.items()}
 RESERVE_ACTIONS = 10
 """The recommended balance of an account that liquidates or votes pays for this many of its most
 expensive actions, above the balance at which the keeper raises an alert."""
-
-
-@dataclass(frozen=True, slots=True)
-class WalletToken:
-    """An ERC-20 token."""
-
-    address: bytes
-    symbol: str
-    decimals: int
 
 
 @dataclass(frozen=True, slots=True)

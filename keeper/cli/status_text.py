@@ -10,7 +10,7 @@ from typing import Any
 
 from keeper.common.formatting import chain_name, count, sentence, truncated_dollars
 from keeper.guard.protection_state import ProtectionState
-from keeper.node.dashboard.venues import venue_summary
+from keeper.liquidator.dashboard import venue_summary
 from keeper.settings.config import policy_modes_text
 
 E8_PER_UUSD = 100

@@ -6,10 +6,10 @@ from functools import partial
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.units import ChainId
-from keeper.node.standalone import StandaloneNode
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Address, SignerSection
+from keeper.standalone.node import StandaloneNode
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.signer import Sender, UnsignedTransaction, with_signature
 

@@ -21,10 +21,10 @@ import trio
 from keeper.common.errors import ConfigError
 from keeper.common.storage.store import Store
 from keeper.common.timing.aligned_sleep import aligned_sleep
-from keeper.policy_runtime.home_paths import absolute_target
-from keeper.policy_runtime.reload import refusal_of, settings_stamp
-from keeper.policy_runtime.swap import ShadowRun, SwapAnswer, SwapRequest, run_shadows
-from keeper.policy_runtime.versions import CodeVersion, SourceWatch, VersionStore, is_built_in
+from keeper.node.policy_runtime.home_paths import absolute_target
+from keeper.node.policy_runtime.reload import refusal_of, settings_stamp
+from keeper.node.policy_runtime.swap import ShadowRun, SwapAnswer, SwapRequest, run_shadows
+from keeper.node.policy_runtime.versions import CodeVersion, SourceWatch, VersionStore, is_built_in
 from keeper.settings import config
 from policies.sandbox.discovery import conflict_of, resolve, spec_of, split_settings
 from policies.sandbox.host import PolicyHost, PolicySpec

@@ -11,7 +11,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.network.recorder import CompetitionRecorder
 from keeper.node.income.ledger import IncomeLedger
-from keeper.policy_runtime.recorder import MAX_QUEUED
+from keeper.node.policy_runtime.recorder import MAX_QUEUED
 from keeper.snapshot.archive import Archive
 from policies.records.folder import RecordFolder
 from policies.records.format import (

@@ -8,8 +8,8 @@ import pytest
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Fees
-from keeper.node import holdings
-from keeper.node.holdings import _GuardUse, _read_chain
+from keeper.standalone import holdings
+from keeper.standalone.holdings import _GuardUse, _read_chain
 from keeper.venues.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
 
 GWEI = 10**9

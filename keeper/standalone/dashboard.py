@@ -17,12 +17,12 @@ from keeper.common.formatting import (
     truncated_dollars,
 )
 from keeper.common.units import ChainId
+from keeper.liquidator.dashboard import bids_summary, venue_rows
 from keeper.liquidator.services import NOT_SENT
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.objects import ChainStateRow, NetworkSection
 from keeper.node.dashboard.receipts import record_liquidation
-from keeper.node.dashboard.venues import bids_summary, venue_rows
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.config import Config

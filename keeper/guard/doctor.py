@@ -7,6 +7,7 @@ The guard protects the owner's positions from liquidation. It sends from the acc
 from keeper.common.condition import Remedy
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.formatting import short
+from keeper.guard.dashboard.alerts import remedy_of
 from keeper.guard.inspection import inspect
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.venue import KeyCheck, MarginVenue
@@ -16,7 +17,6 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.review import review_once
 from keeper.guard.status import AccountStatus, as_reported
 from keeper.guard.wiring import has_guarded_accounts
-from keeper.node.dashboard.guard_alerts import remedy_of
 from keeper.node.doctor.finding import Finding, Grade, failure, ok, warning
 from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.node.monitoring.notifier import setup_steps

@@ -1,6 +1,6 @@
 """The dashboard names the scan's progress, what is skipped, and whether liquidating would pay."""
 
-from keeper.node.dashboard.venues import scoreboard_text, venue_summary
+from keeper.liquidator.dashboard import scoreboard_text, venue_summary
 
 SUMMARY = {
     "observed_s": 3 * 86_400,

@@ -6,12 +6,12 @@ import pytest
 
 from keeper.common.condition import Remedy, State
 from keeper.guard.budget import DailyBudget
+from keeper.guard.dashboard.alerts import AccountConditions
+from keeper.guard.doctor import grade_account
 from keeper.guard.planner import Shortage
 from keeper.guard.protection import AccountProtection, Concern, ConcernKind, ProtectionState
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.status import AccountStatus
-from keeper.node.dashboard.guard_alerts import AccountConditions
-from keeper.node.doctor.guard import grade_account
 from keeper.node.monitoring.conditions import alerts_of, readiness
 
 ACCOUNT = GuardedAccount(bytes(20), "aave", GuardSettings(10**6, 0, 10**6))

@@ -7,13 +7,13 @@ import pytest
 
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
+from keeper.liquidator.dashboard import venue_summary
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.receipts import record_liquidation
-from keeper.node.dashboard.standalone import StandaloneDashboard
-from keeper.node.dashboard.venues import venue_summary
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
+from keeper.standalone.dashboard import StandaloneDashboard
 from keeper.transactions.ledger import TransactionLedger
 from policies.records.format import ReceiptEntry
 

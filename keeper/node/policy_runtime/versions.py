@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from keeper.common.storage.files import replace_file
-from keeper.policy_runtime.home_paths import (
+from keeper.node.policy_runtime.home_paths import (
     VERSIONS_FOLDER,
     absolute_target,
     moved_target,

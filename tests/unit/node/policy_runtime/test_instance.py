@@ -5,7 +5,7 @@ from contextlib import closing
 from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.node.policy_runtime.instance import PolicyInstance
 from policies.api import MarketView
 from policies.sandbox.host import Outcome, PolicySpec
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from keeper.cli import run
 from keeper.common.errors import ConfigError
-from keeper.policy_runtime.control import PolicyControl
+from keeper.node.policy_runtime.control import PolicyControl
 from keeper.settings import config
 from keeper.settings.promotion import name_policy
 from tests.unit.cli.test_home_and_mode import INIT, keeper

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from keeper.common.units import USD
+from keeper.guard.dashboard.sections import TOTAL_LABELS, can_sell_out, total_kind
 from keeper.guard.drafts import draft_of
 from keeper.guard.planner import Action, PlannedAccount
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
-from keeper.node.dashboard.guard import TOTAL_LABELS, can_sell_out, total_kind
 from tests.support.guard_memory_chains import GuardEnv
 from tests.unit.guard.planner.test_plan import DEBT, FLOOR, SELL, loan
 

@@ -19,12 +19,12 @@ from keeper.common.metrics import Metrics
 from keeper.common.schedule import Schedule
 from keeper.common.storage.store import Store
 from keeper.common.timing.aligned_sleep import aligned_sleep
-from keeper.policy_runtime.control import POLL_S, control_of
-from keeper.policy_runtime.home_paths import moved_target, stored_target
-from keeper.policy_runtime.price_store import PriceStore
-from keeper.policy_runtime.signal_store import SignalStore
-from keeper.policy_runtime.swap import ShadowRun
-from keeper.policy_runtime.versions import is_built_in
+from keeper.node.policy_runtime.control import POLL_S, control_of
+from keeper.node.policy_runtime.home_paths import moved_target, stored_target
+from keeper.node.policy_runtime.price_store import PriceStore
+from keeper.node.policy_runtime.signal_store import SignalStore
+from keeper.node.policy_runtime.swap import ShadowRun
+from keeper.node.policy_runtime.versions import is_built_in
 from policies.api import Act, Kind, MarketView, Skip
 from policies.records.format import Decided, Entry, Viewed, state_hash
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec

@@ -8,8 +8,8 @@ from typing import Any
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import FlowkeeperError, RemoteFault
+from keeper.liquidator.dashboard import auction_text
 from keeper.liquidator.services import KIND
-from keeper.node.dashboard.venues import auction_text
 from keeper.node.doctor.finding import Finding, note
 from keeper.settings.config import Config
 from keeper.transactions.request import Mode

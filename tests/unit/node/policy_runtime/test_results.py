@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.policy_runtime.results import PolicyResults
+from keeper.node.policy_runtime.results import PolicyResults
 from policies.api import Act, Skip, Wide
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.format import (

@@ -13,7 +13,6 @@ from contextlib import closing
 from functools import partial
 from typing import Any
 
-import msgspec
 import structlog
 import trio
 
@@ -21,24 +20,21 @@ from keeper.chain.batching import register_call_metrics
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
 from keeper.common.condition import Condition, Remedy, Reporter, State, check, unknown
-from keeper.common.errors import ConfigError
 from keeper.common.json_object import Json
 from keeper.common.timing.clock import CLOCK, Instant
 from keeper.common.units import ChainId
-from keeper.guard.wiring import liquidator_chains
-from keeper.liquidator.manager import VenueManager, venue_condition
-from keeper.liquidator.objects import UnopenedVenue
-from keeper.node.api.objects import StandaloneChain, StandaloneStatus, VenueRows
 from keeper.node.api.status import StatusRoutes
 from keeper.node.base import BaseNode
-from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.monitoring.gas_balance import CLOCK_POLL_S, LIQUIDATOR_POLL_S, GasBalanceMonitor
 from keeper.node.monitoring.node_checks import chain_condition, unmined_condition
+from keeper.node.policy_runtime.recorder import Recorder
 from keeper.node.reload import report_start
 from keeper.node.startup import wait_for_endpoints
-from keeper.policy_runtime.recorder import Recorder
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
+from keeper.standalone.dashboard import StandaloneDashboard
+from keeper.standalone.objects import StandaloneChain, StandaloneStatus
+from keeper.standalone.services import liquidator_chains, register_services
 from keeper.transactions.executor import FEE_SCHEDULES, Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
@@ -56,6 +52,8 @@ FIRST_BLOCK_S = 15.0
 
 class StandaloneNode(BaseNode):
     """One keeper without a network."""
+
+    _searches_loans = True
 
     def __init__(self, config: Config, keys: Keys) -> None:
         """Build the components without starting them.
@@ -83,9 +81,10 @@ class StandaloneNode(BaseNode):
             chain: PassiveChainHealth(client) for chain, client in self.chains.items()
         }
         self.recorder = Recorder(config.home / "records", self._record_header(b""), self.metrics)
-        self._add_guard(self.chains)
-        self._not_started: VenueRows = []
-        self.venues = self._liquidators(config)
+        guarding, liquidating = register_services(
+            self._service_host(self.chains), self.services, searches_loans=self._searches_loans
+        )
+        self.guard, self.venues = guarding.guard, liquidating.manager
         self.gas = self._gas_monitor(ledger)
         self._started_at: Instant | None = None
         self.status = StatusRoutes(
@@ -100,10 +99,10 @@ class StandaloneNode(BaseNode):
             self.chains,
             self._chain_status,
             self.gas,
-            self._venue_statuses,
+            liquidating.status,
             self._events,
             ledger,
-            self._guard_dashboard.native_price,
+            guarding.dashboard.native_price,
         )
         self.recorder.on_entry = self.dashboard.on_record_entry
         self._add_overview()
@@ -124,26 +123,6 @@ class StandaloneNode(BaseNode):
             unused=() if config.mode_of("liquidation") == "live" else paying,
         )
 
-    def _liquidators(self, config: Config) -> VenueManager:
-        """Return the liquidators. If they cannot be set up, guarded accounts are still guarded."""
-        sender = account_of(self.keys, SenderRole.URGENT)
-        try:
-            return self._venue_manager(config, self.chains, sender)
-        except ConfigError as error:
-            if not self.guard.owners:
-                self.guard.close()
-                raise
-            log.error("liquidators_not_started", error=str(error))
-            self._not_started = [
-                UnopenedVenue(venue="liquidators", error=f"not started: {error}").json()
-            ]
-            without_venues = msgspec.structs.replace(config, venues={})
-            return self._venue_manager(without_venues, self.chains, sender)
-
-    def _venue_statuses(self) -> VenueRows:
-        """Return the status of the liquidators, or the reason why they were not started."""
-        return self.venues.status() + self._not_started
-
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled.
 
@@ -154,7 +133,7 @@ class StandaloneNode(BaseNode):
         server = Server(
             http.host, http.port, self.status.routes() | self.overview.routes(), http.names
         )
-        with closing(self.store), closing(self.guard), closing(self.recorder), self.loop_lag:
+        with closing(self.store), closing(self.services), closing(self.recorder), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
                 nursery.start_soon(self.restarter.run, "gas monitor", self.gas.run)
@@ -177,17 +156,14 @@ class StandaloneNode(BaseNode):
                 task_status.started()
                 report_start()
                 log.info("keeper_started", alone=True, mode=self.config.node.mode, http=server.port)
-                nursery.start_soon(self.venues.run)
-                nursery.start_soon(self.guard.run)
-                nursery.start_soon(self._watch_intents)
-                nursery.start_soon(self._serve_published_orders)
-                nursery.start_soon(self._report_liveness)
+                nursery.start_soon(self.services.run)
+                nursery.start_soon(self.heartbeat.run)
 
     def _reporters(self) -> Iterable[Reporter]:
         return (self.gas,)
 
     def conditions(self) -> Iterator[Condition]:
-        """Report each chain, and liquidators that could not be set up."""
+        """Report each chain."""
         self._started_at = CLOCK.now() if self._started_at is None else self._started_at
         stalls, step = self.executor.stalls(), Remedy("Check the endpoints:", "keeper doctor")
         for chain, health in self.chain_health.items():
@@ -200,7 +176,6 @@ class StandaloneNode(BaseNode):
             else:
                 yield unknown("endpoint", str(chain))
             yield unmined_condition(chain, stalls, read)
-        yield from (venue_condition(row) for row in self._not_started)
         yield from super().conditions()
 
     def _last_error(self, chain: ChainId) -> str:
@@ -231,8 +206,8 @@ class StandaloneNode(BaseNode):
             keccak=hashing.BACKEND,
             senders={role.value: account_of(self.keys, role) for role in SENDER_ROLES},
             chains={str(chain): self._chain_status(chain) for chain in self.chain_health},
-            venues=self._venue_statuses(),
-            guards=self.guard.status(),
-            served=self._served_rows(),
+            venues=self.services.rows("venues"),
+            guards=self.services.rows("guards"),
+            served=self.services.rows("served"),
             peers=[],
         ).json()

@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from keeper.cli import status
 from keeper.cli.main import app
+from keeper.cli.status_text import rows
 from keeper.node.api.objects import PolicyRow
-from keeper.node.dashboard.status_text import rows
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.state import AwardState, MissedTurns
 from keeper.snapshot.state import EMPTY_STATE

@@ -11,14 +11,11 @@ from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.units import ppm_ceil
-from keeper.node.holdings import (
-    AccountBalances,
-    WalletToken,
-)
+from keeper.node.wallet_token import NATIVE, WalletToken
+from keeper.standalone.holdings import AccountBalances
 from keeper.transactions import fees
 from keeper.transactions.calls import BatchCall
 
-NATIVE = WalletToken(b"", "native", 18)
 _FEE_MARGIN_PPM = 1_250_000
 """The gas price may rise between computing the remainder and signing the transaction."""
 
