@@ -69,7 +69,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signing.accounts import account_of, senders
-from keeper.web.server import Route, Server
+from keeper.web.server import Route
 from p2p.address_store import StoredAddresses
 from p2p.consensus.voting import Evidence
 from p2p.consensus.wal import StoreLog
@@ -335,9 +335,7 @@ class Node(BaseNode):
         Raises:
             LocalError: the node cannot do its work and a person must act.
         """
-        server = Server(
-            self.config.http.host, self.config.http.port, self.routes(), self.config.http.names
-        )
+        server = self._server(self.routes())
         restarting = self.restarter.run
         with closing(self.store), closing(self.services), self.loop_lag:
             async with trio.open_nursery() as nursery:

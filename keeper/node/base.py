@@ -32,6 +32,7 @@ from keeper.node.services import ServiceHost, Services
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.transactions.executor import Executor
+from keeper.web.server import Route, Server
 
 if TYPE_CHECKING:
     from keeper.chain.light_client.service import LightClientService
@@ -129,6 +130,10 @@ class BaseNode(ABC):
             if service.client is None and not service.last_error:
                 cause = f"the light client of chain {chain} has not verified a header yet"
                 yield unknown("starting", str(chain), cause)
+
+    def _server(self, routes: Mapping[str, Route]) -> Server:
+        http = self.config.http
+        return Server(http.host, http.port, routes, http.names)
 
     def _light_client(self, chain: ChainId) -> LightClientService:
         from keeper.chain.light_client.service import light_client_of  # only if one is configured

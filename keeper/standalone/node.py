@@ -40,7 +40,6 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signing.accounts import account_of, senders
 from keeper.transactions.signing.signer import Sender
-from keeper.web.server import Server
 
 log = structlog.get_logger(__name__)
 
@@ -129,10 +128,7 @@ class StandaloneNode(BaseNode):
         Raises:
             LocalError: the keeper cannot do its work and a person must act.
         """
-        http = self.config.http
-        server = Server(
-            http.host, http.port, self.status.routes() | self.overview.routes(), http.names
-        )
+        server = self._server(self.status.routes() | self.overview.routes())
         with closing(self.store), closing(self.services), closing(self.recorder), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)

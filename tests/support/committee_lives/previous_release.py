@@ -75,7 +75,7 @@ def previous_nodes(homes: Collection[Path]) -> Iterator[None]:
             settings,
             _module("keeper.settings.network").load(settings.network_file),
             _module("keeper.settings.keys").load_from_config(settings),
-            _module("keeper.common.crypto.encrypted_file").TEST_KDF_COST,
+            _module("keeper.common.encrypted_file").TEST_KDF_COST,
         )
         await _module("keeper.node.supervisor").supervise(settings, make, name)
 

@@ -13,7 +13,16 @@ import keeper
 from keeper.cli.main import app
 
 PACKAGE = Path(keeper.__file__).parent
-FOLDERS = ("node/dashboard", "node/monitoring", "network/status", "web/page")
+SOURCES = (
+    "cli/status_text.py",
+    "guard/dashboard/*.py",
+    "liquidator/dashboard.py",
+    "network/status/*.py",
+    "node/dashboard/*.py",
+    "node/monitoring/*.py",
+    "standalone/dashboard.py",
+    "web/page/*.*",
+)
 COMMAND = re.compile(r"""(?:^|[`"]|: |<code>)(keeper [a-z][^`"<\n]*)""")
 """A command is a whole string, is quoted, or follows a colon."""
 FIELD_VALUES = {
@@ -52,7 +61,7 @@ def strings(node: ast.AST) -> Iterator[str]:
 
 def suggested_commands() -> list[str]:
     commands = set()
-    for path in (path for folder in FOLDERS for path in (PACKAGE / folder).glob("*.*")):
+    for path in (path for pattern in SOURCES for path in PACKAGE.glob(pattern)):
         source = path.read_text(encoding="utf-8")
         for text in strings(ast.parse(source)) if path.suffix == ".py" else [source]:
             commands.update(COMMAND.findall(text))
