@@ -293,7 +293,7 @@ class LimitedRescue(BridgedRescue):
     """All funds must cross the bridge, and the daily limit is less than the loan needs."""
 
     funds, limit = (0, 30_000), 10_000
-    own_sites = ("bridges/", "guard/loans/")
+    own_sites = ("bridges/", "guard/loans/", "venues/loans/")
 
 
 class SharedReserve(BridgedRescue):

@@ -269,7 +269,7 @@ class PublishedOrder(OrderRescue):
 
     funds, saver_index, daily_calls = (30_000, 0), OWNER, None
     trigger, target = 1.16, 1.26
-    own_sites = ("guard/",)
+    own_sites = ("guard/", "venues/loans/")
 
     async def authorize(self, world: World) -> None:
         """Publish the orders, and send gas to the account that `keeper guard serve` names."""
