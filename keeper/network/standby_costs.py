@@ -14,7 +14,7 @@ from keeper.trader.standby.forecast import DAYS, BidForecast, forecast_bid, fore
 from keeper.venues.loans.gas_reserve import OPEN_FEE_PPM, OPEN_FIXED_FEE
 
 OWN_CALLS_PER_DAY = 21_000
-"""The goals of `scripts/bench guard_cost` for the loan's chain and the funds' chain together."""
+"""The goals of `scripts/bench guard_search` for the loan's chain and the funds' chain together."""
 NAMES = {
     "repay_now": "repaying now",
     "published_order": "published order",

@@ -4,7 +4,7 @@ from policies.api import LiquidationPolicy, MarketView, TaskQuote, setting
 from policies.backtest.sweeps.search import sweep
 from policies.backtest.world import WorldOptions
 from policies.data.sources import Opening
-from scripts.benches._figure import at_least
+from tests.support.figures import at_least
 
 PERCENTS = [85, 91, 93, 95, 97, 99, 100]
 RIVALS = (1, 2, 3, 4)

@@ -12,8 +12,9 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from scripts.benches._baseline import ROOT, checkout
-from scripts.benches._figure import at_most, figure
+from tests.support.checkouts import checkout
+from tests.support.figures import at_most, figure
+from tests.support.shared_data import ROOT
 from tests.support.trader_page import running
 
 RELEASE = "9f973d89fabf239c4cabe2f9c9f364f5ae79d353"

@@ -3,8 +3,6 @@
 Every trader has dollars on one chain and a position in ETH or BTC on the other, and the answered
 request and expired credit with which it opened that position. A third have a second position on
 the first chain, and a fifth also hold ether. Three in ten are liquidated by a fall of 12 %.
-
-The baseline runs this module too (_baseline.py).
 """
 
 import random

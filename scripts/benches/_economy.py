@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import product
 
-from scripts.benches._figure import at_most, figure
 from tests.support.campaign_equal_lenders import EqualLendersRun
 from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day
@@ -18,6 +17,7 @@ from tests.support.campaign_shortfalls import SHORTFALL_PROPERTIES, LostAdvanceR
 from tests.support.campaign_small_lenders import SmallLendersRun
 from tests.support.campaign_solvency import SolvencyRun
 from tests.support.campaign_waiting import WaitingRun
+from tests.support.figures import at_most, figure
 
 SEEDS = 48
 PROPERTIES = ("pool value", "no subsidy", "paid to wait", "spent once", "small lenders", "told why")

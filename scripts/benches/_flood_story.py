@@ -1,7 +1,6 @@
 """Run one story of `scripts/bench floods`, and print its result as JSON.
 
-The product is that of the working directory, which may be an earlier release. Run this file as its
-own process: it replaces the clocks.
+Run this module as its own process: it replaces the clocks.
 """
 
 # ruff: noqa: E402
@@ -9,20 +8,18 @@ import gc
 import json
 import sys
 from dataclasses import asdict
-from pathlib import Path
 
-import tests.support
 from tests.support.faults import clock
 
 NAME = sys.argv[1]
 if NAME != "main":
     clock.install()
-tests.support.__path__.append(str(Path(__file__).parents[2] / "tests" / "support"))
 
 import trio
 
 from tests.support.floods import checker, full_size, main_job
 from tests.support.floods.bounds import FLOODED
+from tests.support.floods.quoted_life import quoted_life
 from tests.support.floods.world import Terms, run_in_world
 
 if __name__ == "__main__":
@@ -30,8 +27,6 @@ if __name__ == "__main__":
     if NAME == "main":
         result = trio.run(main_job.flooded_report)
     elif NAME == "quotes":
-        from tests.support.floods.quoted_life import quoted_life  # no earlier release has quotes
-
         result = run_in_world(Terms(finality_s=60), quoted_life)
     elif NAME in full_size.STORIES:
         result = run_in_world(*full_size.STORIES[NAME])

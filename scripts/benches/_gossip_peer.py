@@ -23,8 +23,8 @@ import trio
 from p2p.identity import peer_id_text
 from p2p.port import Topic
 from scripts.benches import _forked_nodes
-from scripts.benches._figure import at_most, figure
 from tests.support import p2p_go
+from tests.support.figures import at_most, figure
 from tests.support.p2p_ports import free_ports
 
 RATES = {4: 50.0, 16: 2.5}

@@ -2,8 +2,8 @@
 
 import sys
 
-from scripts.benches._figure import at_least, at_most
 from tests.support.campaign_feeds import FeedRun
+from tests.support.figures import at_least, at_most
 
 SEEDS = 48
 

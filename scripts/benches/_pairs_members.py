@@ -25,8 +25,12 @@ from keeper.network.deploy.contract_calls import transaction, view
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.decisions import Context, Decision
 from keeper.trader.connection.errors import StillPendingError
-from scripts.benches._resource_usage import progress
-from scripts.benches._trader_waits import (
+from scripts.benches._trader_waits import Journey, play
+from tests.support.contracts import E8, ETH_USD
+from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.in_process import output_of
+from tests.support.resource_usage import progress
+from tests.support.virtual_devnet.planned import (
     DEPOSIT_USD,
     HUB,
     LEAVER,
@@ -34,12 +38,7 @@ from scripts.benches._trader_waits import (
     PRICE_USD,
     USD,
     VENUE,
-    Journey,
-    keeper,
-    play,
 )
-from tests.support.contracts import E8, ETH_USD
-from tests.support.finality_steps import ETHEREUM_STEPS
 
 STEPS = replace(ETHEREUM_STEPS, step_s=ETHEREUM_STEPS.step_s + 1)
 """With one more second, each step falls on another tick of the netting period."""
@@ -81,7 +80,7 @@ class LendingJourney(Journey):
         )
         await self.trade(index, f"deposit {ADDED_USD} --chain {HUB}")
         options = f"--network net.json {self.endpoints} --key {index}.key"
-        await keeper(f"trade pool lend {LOAN_USD} --chain {VENUE} {options}")
+        await output_of(f"trade pool lend {LOAN_USD} --chain {VENUE} {options}")
         final_at = STEPS.final_at(clock.now())
         await self._renew_prices()
         await trio.sleep(final_at - LEAD_S - clock.now())

@@ -16,7 +16,6 @@ from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil
 from keeper.snapshot.archive import Archive
-from scripts.benches._figure import at_least, at_most, figure
 from tests.support import (
     abandoned_accounts,
     property_auctions,
@@ -25,6 +24,7 @@ from tests.support import (
     property_health,
 )
 from tests.support.anvil import chain_of
+from tests.support.figures import at_least, at_most, figure
 
 RECORDS = 20_000
 REMEASURED = 5

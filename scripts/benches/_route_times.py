@@ -23,15 +23,12 @@ from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.services import cctp_attester
 from keeper.trader import Client
-from scripts.benches._figure import at_most, figure
-from scripts.benches._resource_usage import progress
 from tests.support.anvil import CACHE
 from tests.support.faults.blocking import in_loop, run_blocking
-from tests.support.faults.inline_policy import instant_policies
-from tests.support.faults.stories.trader import run_client
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.figures import at_most, figure
+from tests.support.in_process import run_client
+from tests.support.resource_usage import progress
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 FINALITY_S, BLOCK_S, TICK_MS = 960, 2, 2_000
 GOAL_MINUTES = {"withdrawal": 17, "delivery": 1}
@@ -82,12 +79,9 @@ async def _measure(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    virtual = clock.go_virtual(clock.now(), SocketClock())
     with (
         tempfile.TemporaryDirectory() as directory,
-        virtual_anvils(),
-        keepers_as_tasks(),
-        instant_policies(),
+        virtual_keepers() as virtual,
         patch("keeper.devnet.sizing.DevnetSize.block_s", BLOCK_S),
         patch.multiple(cctp_attester, ATTESTATION_DELAY_S=20, POLL_S=1),
     ):

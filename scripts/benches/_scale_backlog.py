@@ -6,8 +6,8 @@ simulated time.
 
 from statistics import median
 
-from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, B, trader
+from tests.support.figures import at_least, at_most, figure
 from tests.support.slow_finality import SlowNetwork, main_parameters, planned_parameters
 
 FINAL_S = 960

@@ -12,7 +12,7 @@ from collections import defaultdict
 from contextlib import closing
 
 from p2p.frost.suite import TAPROOT_SUITE
-from scripts.benches._figure import figure
+from tests.support.figures import figure
 from tests.support.frost import deal
 from tests.support.frost_rust import Members, OwnMembers, RustMembers, name
 

@@ -4,15 +4,7 @@ Each byte between two members takes 80 ms. The argument is "exchanges", or the c
 network whose members read none. Run this module as its own process.
 """
 
-from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
-    LEAVER,
-    LONGS,
-    PRICE_USD,
-    USD,
-    VENUE,
-    Journey,
-    play,
-)
+from scripts.benches._trader_waits import Journey, play  # isort: skip  (it replaces the clocks)
 
 import sys
 from collections.abc import Sequence
@@ -29,6 +21,7 @@ from keeper.network.deploy.contract_calls import view
 from tests.support.faults import clock
 from tests.support.trader_chains import deploying_version
 from tests.support.virtual_devnet.distance import distant_nodes
+from tests.support.virtual_devnet.planned import LEAVER, LONGS, PRICE_USD, USD, VENUE
 
 MEMBERS = 4
 TRADERS = (*LONGS, LEAVER)

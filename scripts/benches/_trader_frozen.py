@@ -5,16 +5,7 @@ before that order gets the unchanged price. The argument is the number of rounds
 falls. Run this module as its own process.
 """
 
-from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
-    HUB,
-    LONGS,
-    PRICE_USD,
-    USD,
-    VENUE,
-    Journey,
-    play,
-    with_row,
-)
+from scripts.benches._trader_waits import Journey, play  # isort: skip  (it replaces the clocks)
 
 import sys
 
@@ -25,6 +16,7 @@ from keeper.contracts import topic
 from keeper.margin.breaker import RestrictedAction
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from tests.support.faults import clock
+from tests.support.virtual_devnet.planned import HUB, LONGS, PRICE_USD, USD, VENUE, with_row
 
 MEMBERS = 4
 SIZE_ETH = 5

@@ -8,16 +8,7 @@ state: each has its own group of stops, at a lower price than the one before.
 The argument is the number of triggers. Run this module as its own process.
 """
 
-from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
-    BLOCK_S,
-    FOUNDER,
-    HUB,
-    PRICE_USD,
-    USD,
-    VENUE,
-    Journey,
-    play,
-)
+from scripts.benches._trader_waits import Journey, play  # isort: skip  (it replaces the clocks)
 
 import sys
 from collections import Counter
@@ -54,10 +45,11 @@ from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from scripts.benches._resource_usage import progress
 from tests.support.faults import clock
 from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.keepers import running_home
+from tests.support.virtual_devnet.planned import BLOCK_S, FOUNDER, HUB, PRICE_USD, USD, VENUE
 
 MEMBERS = 4
 E8 = 10**8

@@ -30,8 +30,8 @@ from keeper.devnet.cluster import keeper_command
 from keeper.devnet.scenarios.arena.game import MAX_PROFIT_ERROR, REPORTING
 from keeper.devnet.scenarios.arena.money import MAX_ERROR_USD
 from scripts.benches._bid_sweep import print_sweep
-from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._resource_usage import FLAT, private_mb, progress
+from tests.support.figures import at_least, at_most, figure
+from tests.support.resource_usage import FLAT, private_mb, progress
 
 SAMPLE_S = 2.0
 VIRTUAL_KEEPER = (sys.executable, "-m", "tests.support.virtual_devnet")
@@ -109,7 +109,7 @@ def main() -> None:
         print_sweep()
     if options.part in (None, "money"):
         for finality_s in ("0", "960"):
-            module = "scripts.benches._arena_money"
+            module = "tests.support.virtual_devnet.keeper_money"
             subprocess.run([sys.executable, "-m", module, "--finality", finality_s], check=True)
     if options.part in (None, "devnet"):
         _run_devnet(options)

@@ -9,11 +9,11 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from scripts.benches import _economy, _one_feed, _properties
-from scripts.benches._figure import at_least, figure
 from scripts.benches._resumable_lives import outcomes_of, parser_of
 from tests.support.campaign import Campaign
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_key_thief import KINDS
+from tests.support.figures import at_least, figure
 
 SEEDS, MOVES_PER_SEED = 400, 500
 PARTS = ("moves", "properties")

@@ -16,12 +16,12 @@ clock.install()
 
 from collections import Counter
 
-from scripts.benches._figure import at_most, figure
 from scripts.benches._resumable_lives import outcomes_of, parser_of
 from tests.support.committee_lives.checker import LifeOutcome
 from tests.support.committee_lives.life import SEAL_DELAY_GOAL_S, Life
 from tests.support.committee_lives.network import run_on_network
 from tests.support.committee_lives.plan import Plan
+from tests.support.figures import at_most, figure
 
 GOALS = {
     "Key": ("lost_keys", "violations"),

@@ -19,10 +19,10 @@ import trio
 import typer
 
 from keeper.cli.main import app
-from scripts.benches._figure import at_most, figure
 from tests.support.faults.defaults.set_ups import SET_UPS
 from tests.support.faults.defaults.user import LEVELS, Options, Result, SetUp, Step
 from tests.support.faults.runner import Runner, built
+from tests.support.figures import at_most, figure
 from tests.support.reference_pages import below
 
 MAX_GAP = 0.0025

@@ -29,16 +29,16 @@ from pathlib import Path
 
 import trio
 
-from scripts.benches._fault_gate import PROCESSES, Claim, run_gate, run_jobs
-from scripts.benches._figure import at_most, figure
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import cases, gate
 from tests.support.faults.catalog import Fault
 from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, Outcome
+from tests.support.faults.jobs import PROCESSES, Claim, run_gate, run_jobs
 from tests.support.faults.pinned import PINNED
 from tests.support.faults.runner import Case, Runner, built, import_shared_modules, out_of_time
 from tests.support.faults.stories import STORIES
 from tests.support.faults.story import Story
+from tests.support.figures import at_most, figure
 
 PARTS = "sweep", "storms", "pinned", "refusals"
 STORMS = 1_000

@@ -18,8 +18,8 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from scripts.benches._figure import at_most, figure
 from scripts.benches._resumable_lives import outcomes_of, parser_of
+from tests.support.figures import at_most, figure
 from tests.support.filler_lives.checker import GOAL_S, LifeOutcome
 from tests.support.filler_lives.life import Life, set_up_of
 from tests.support.filler_lives.plan import Plan

@@ -19,7 +19,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from scripts.benches import _command_times
-from scripts.benches._figure import at_most, figure
+from tests.support.figures import at_most, figure
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_SILENCE_S = 15

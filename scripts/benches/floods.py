@@ -6,7 +6,7 @@ import logging
 import os
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -14,35 +14,41 @@ from typing import Any
 import structlog
 
 from keeper.contracts.quotes import QUOTE_S
-from scripts.benches._baseline import ROOT, checkout
-from scripts.benches._figure import at_least, at_most, figure
+from keeper.devnet import previous_release
+from tests.support.checkouts import checkout
+from tests.support.figures import at_least, at_most, figure
 from tests.support.floods.bounds import FLOODED
 from tests.support.floods.checker import harms, violations
 from tests.support.floods.hidden_openings import gain_on_version_6, gain_on_version_7
 from tests.support.floods.users import Results
+from tests.support.shared_data import ROOT
 
 RELEASE = "9f973d89"
 """Release 0.6.0."""
 _Options = argparse.Namespace
 
 
-def story(name: str, *, baseline: bool) -> Any:
-    """Return the result of a story, on today's code or on the release's."""
-    code = checkout(RELEASE) if baseline else ROOT
-    command = [
-        sys.executable,
-        "-P",
-        str(Path(__file__).with_name("_flood_story.py").resolve()),
-        name,
-    ]
+def _result(command: Sequence[object], code: Path) -> Any:
+    words = [sys.executable, "-P", *map(str, command)]
     environment = os.environ | {"PYTHONPATH": str(code)}
-    done = subprocess.run(command, cwd=code, env=environment, stdout=subprocess.PIPE, check=True)
+    done = subprocess.run(words, cwd=code, env=environment, stdout=subprocess.PIPE, check=True)
     return json.loads(done.stdout.splitlines()[-1])
 
 
-def orders(options: _Options) -> None:
+def story(name: str) -> Any:
+    """Return the result of a story."""
+    return _result(("-m", "scripts.benches._flood_story", name), ROOT)
+
+
+def _idle_before_bounds() -> Any:
+    """Return the result of the story `idle` on 0.6.0, as the benchmark of 0.7.0 plays it."""
+    program = checkout(previous_release.COMMIT) / "scripts" / "benches" / "_flood_story.py"
+    return _result((program, "idle"), checkout(RELEASE))
+
+
+def orders(_: _Options) -> None:
     """Time an opening of $2,000,000 beside 10,000 dust orders, with a member down."""
-    seen = story("orders", baseline=options.baseline)
+    seen = story("orders")
     figure("an opening's fill without a flood", seen["alone_s"], "s")
     at_most(
         "an opening beside 10,000 dust orders", seen["beside_s"] - seen["alone_s"], "s later", 10
@@ -62,16 +68,16 @@ def hidden(_: _Options) -> None:
 
 def quotes(_: _Options) -> None:
     """Count the orders with two quotes, in a life with restarts, reorgs and a new epoch."""
-    seen = story("quotes", baseline=False)
+    seen = story("quotes")
     at_least("quoted orders", seen["quoted"], "orders", 100)
     at_least("epochs that have quoted", seen["epochs"], "epochs", 2)
     at_least("attempts to fetch the state from peers", seen["fetches"], "attempts", 1)
     at_most("orders with two quotes", seen["twice"], "orders", 0)
 
 
-def logs(options: _Options) -> None:
+def logs(_: _Options) -> None:
     """Answer a margin call among junk logs."""
-    seen = story("logs", baseline=options.baseline)
+    seen = story("logs")
     at_least("junk logs", seen["logs"], "logs", 1_000_000)
     at_most("liquidated after an answer", seen["liquidated_usd"], "USD", 0)
     at_most("other users who were not served", seen["unserved"], "users", 0)
@@ -79,16 +85,16 @@ def logs(options: _Options) -> None:
     figure("the member's CPU time while it holds them", seen["view_s"], "s a view")
 
 
-def gossip(options: _Options) -> None:
+def gossip(_: _Options) -> None:
     """Count the bids that arrive while the most followers replay old messages."""
-    seen = story("gossip", baseline=options.baseline)
+    seen = story("gossip")
     at_least("bids that arrive beside replays", seen["arrived"], "copies", max(1, seen["due"]))
     at_most("honest keepers muted or banned", seen["banned"], "keepers", 0)
 
 
-def followers(options: _Options) -> None:
+def followers(_: _Options) -> None:
     """Count the followers that get every view."""
-    seen = story("followers", baseline=options.baseline)
+    seen = story("followers")
     at_least(f"followers that get all {seen['views']} views", seen["served"], "followers", 100)
     figure("followers that a member has told that it is full", seen["told"], "followers")
     at_most("followers that miss a view without being told why", seen["silent"], "followers", 0)
@@ -99,7 +105,7 @@ def lowered(options: _Options) -> None:
     runs = [run for run in FLOODED if any(part in run.name for part in options.bound or [""])]
 
     def results(name: str) -> Results:
-        return Results(**story(name, baseline=options.baseline))
+        return Results(**story(name))
 
     failed = 0
     with ThreadPoolExecutor(options.workers) as pool:
@@ -119,14 +125,15 @@ def lowered(options: _Options) -> None:
 def idle(_: _Options) -> None:
     """Compare an idle member with the release's, while both run."""
     with ThreadPoolExecutor(2) as pool:
-        new, old = pool.map(lambda baseline: story("idle", baseline=baseline), (False, True))
+        earlier = pool.submit(_idle_before_bounds)
+        new, old = story("idle"), earlier.result()
     at_most("an idle member's RPC calls", new["calls"] / old["calls"], "of 0.6.0's", 1.05)
     at_most("an idle member's CPU time", new["cpu_s"] / old["cpu_s"], "of 0.6.0's", 1.05)
 
 
-def main(options: _Options) -> None:
+def main(_: _Options) -> None:
     """Run the main job beside floods of orders, requests and gossip."""
-    report = story("main", baseline=options.baseline)
+    report = story("main")
     failed = report["failed"]
     sys.stderr.write("".join(f"the main job's report fails: {name}\n" for name in failed))
     at_most("assertions that fail in the flooded main job", len(failed), "assertions", 0)
@@ -141,7 +148,6 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--part", action="append", choices=PARTS, help="by default, all")
     parser.add_argument("--bound", action="append", help="lower only bounds with this in the name")
-    parser.add_argument("--baseline", action="store_true", help="measure release 0.6.0")
     parser.add_argument(
         "--workers", type=int, default=1, help="the lowered bounds that run at once"
     )

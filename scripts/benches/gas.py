@@ -6,9 +6,9 @@ the seal is k-of-n ECDSA.
 
 import sys
 
-from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._gas_committee import gas_figures
+from tests.support.committee_gas import gas_figures
 from tests.support.contract_gas import deployment_gas, measure, measure_amsterdam, write_docs
+from tests.support.figures import at_least, at_most, figure
 
 
 def main() -> bool:

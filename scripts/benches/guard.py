@@ -1,6 +1,6 @@
 """The guard on real crash days.
 
-`scripts/bench guard_cost` measures the real process. The crash days are read from ../shared/data,
+The crash days are read from ../shared/data,
 or from the folder in FLOWKEEPER_DATA.
 """
 
@@ -15,7 +15,7 @@ from keeper.cli.guard.options import settings_of
 from keeper.common.units import PPM
 from keeper.guard.loans.backtest import BLOCK_S, FIXED_RULE, highest_trigger, random_loan, replay
 from policies.data.sources import Opening, as_record, prices_in
-from scripts.benches._figure import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure
 
 LOANS = 100
 DATA = Path(os.environ.get("FLOWKEEPER_DATA", Path(__file__).parents[3] / "shared" / "data"))

@@ -14,10 +14,10 @@ import typer
 from keeper.cli.main import app
 from keeper.guard.history import DAY_S
 from keeper.guard.setup.watch import SEARCH_S
-from scripts.benches._figure import at_most, figure
 from tests.support.faults.lives.market import AAVE, MORPHO, REMOTE, BorrowersMarket
 from tests.support.faults.runner import built
 from tests.support.faults.stories.owner_commands import invoke
+from tests.support.figures import at_most, figure
 
 GOALS = {"base": 20_000, "arbitrum": 3_500}
 WINDOW_S = 3_600

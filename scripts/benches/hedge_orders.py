@@ -23,8 +23,8 @@ from keeper.common.units import USD
 from keeper.guard.margin.closing import default_limit
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
-from scripts.benches._figure import at_least, at_most, figure
 from tests.support.cached_packages import CCXT, installed
+from tests.support.figures import at_least, at_most, figure
 from tests.support.guard_pairs import SHORT, PairEnv
 from tests.support.hyperliquid import now
 from tests.support.owner_lives import GRACE_S, Life, Verdict

@@ -28,7 +28,7 @@ from keeper.guard.margin.model_pair import (
     PairTerms,
 )
 from keeper.guard.margin.model_venue import SPREAD, TICK_S, Floats, ModelVenue, PricePath
-from scripts.benches._figure import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure
 
 DATA = Path(__file__).resolve().parents[3] / "shared" / "data"
 MONTHS = "coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"

@@ -30,8 +30,9 @@ from keeper.devnet.protocols.uniswap import TICK_SPACINGS
 from keeper.venues.aave_v3 import calls
 from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC
 from keeper.venues.port import outputs
-from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._liquidator_market import (
+from tests.support.figures import at_least, at_most, figure
+from tests.support.lending import E8, ETHER, USD, Lending
+from tests.support.liquidator_market import (
     CHAIN,
     FALLS,
     ONE_WAY_S,
@@ -46,7 +47,6 @@ from scripts.benches._liquidator_market import (
     morpho_loans,
     new_account,
 )
-from tests.support.lending import E8, ETHER, USD, Lending
 from tests.support.new_liquidator import PASSWORD
 from tests.support.private_relay import PrivateRelay
 

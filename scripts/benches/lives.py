@@ -26,13 +26,13 @@ import typer
 
 import keeper.guard
 from keeper.cli.main import app
-from scripts.benches._figure import at_least, at_most, figure
 from tests.support.faults.circle import NOTICE_S
 from tests.support.faults.lives.checker import LifeOutcome
 from tests.support.faults.lives.life import MOVED_NOTICE_S, NEW_NOTICE_S, Life
 from tests.support.faults.lives.market import BorrowersMarket
 from tests.support.faults.lives.published_stop import PublishedStop
 from tests.support.faults.runner import built
+from tests.support.figures import at_least, at_most, figure
 
 
 def parse() -> argparse.Namespace:

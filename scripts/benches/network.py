@@ -1,4 +1,4 @@
-"""A member's traffic, disk writes, CPU time and waits, beside release 0.7.0 in one run.
+"""A member's traffic, disk writes, CPU time and memory, and the longest steps of its event loop.
 
     scripts/bench network [--part PART]...
 
@@ -9,7 +9,6 @@ processes.
 
 import argparse
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -21,55 +20,21 @@ from typing import Any
 import trio
 
 from keeper.cli.devnet.lifetime import CACHE
-from keeper.devnet import previous_release
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
-from scripts.benches._baseline import ROOT, checkout
 from scripts.benches._crowd import Crowd
-from scripts.benches._figure import at_most, figure
-from scripts.benches._resource_usage import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
 from tests.support import loop_holds
+from tests.support.figures import at_most, figure
+from tests.support.resource_usage import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
+from tests.support.shared_data import ROOT
 
 DAY_S, MONTH_S = 86_400, 30 * 86_400
 
 
-def _measure(job: str, members: int, code: Path = ROOT) -> dict[str, Any]:
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (code, ROOT)))}
+def _measure(job: str, members: int) -> dict[str, Any]:
     command = [sys.executable, "-m", "scripts.benches._whole_members", job, str(members)]
-    done = subprocess.run(command, cwd=code, env=environment, stdout=subprocess.PIPE, check=True)
+    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True)
     return dict(json.loads(done.stdout))
-
-
-def _both(job: str, members: int) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the figures of today's code, and those of the previous release."""
-    return _measure(job, members), _measure(job, members, checkout(previous_release.COMMIT))
-
-
-def busy() -> None:
-    """Print the bytes of a view while the price moves in each block and traders trade."""
-    for members, goal in ((4, 0.4), (31, 0.2)):
-        new, old = _both("busy", members)
-        share = new["view_bytes"] / old["view_bytes"]
-        at_most(f"network.busy.{members}.bytes", share, "of 0.7.0's", goal)
-        for kind, size in new["frames"].items():
-            figure(f"network.busy.{members}.{kind}", size, "bytes a view")
-
-
-def idle() -> None:
-    """Print the costs of a member of four while nothing happens."""
-    new, old = _both("idle", 4)
-    for name, goal in (("bytes", 0.1), ("disk_bytes", 0.2), ("cpu_ms", 0.5)):
-        at_most(f"network.idle.{name}", new[name] / old[name], "of 0.7.0's", goal)
-
-
-def waits() -> None:
-    """Print the waits of a resting network, and the time to a seal on bad links."""
-    new, old = _both("price", 4)
-    for name, goal in (("all_up_s", 0.5), ("one_down_s", 1)):
-        at_most(f"network.price_to_seal.{name}", new[name] - old[name], "s above 0.7.0's", goal)
-    at_most("network.first_order_to_fill", _measure("order", 4)["fill_s"], "s", 10)
-    new, old = _both("lossy", 7)
-    at_most("network.lossy.seal", new["seal_s"] / old["seal_s"], "of 0.7.0's", 1.1)
 
 
 def holds() -> None:
@@ -123,9 +88,7 @@ def light() -> None:
     at_most("network.light.memory", memory_mb, "MB", 150)
 
 
-PARTS: dict[str, Callable[[], None]] = {
-    it.__name__: it for it in (busy, idle, waits, holds, sizes, light)
-}
+PARTS: dict[str, Callable[[], None]] = {it.__name__: it for it in (holds, sizes, light)}
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from scripts.benches._figure import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure
 from tests.support.pairs.checker import (
     AFFORDABLE_ACTIONS,
     AFFORDABLE_SHARE,

@@ -18,10 +18,10 @@ from keeper.route.cfmm import market_of
 from keeper.route.conic import solve_conic
 from keeper.route.pools import ConstantProduct, Problem
 from keeper.route.solve import solve
-from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._gossip_peer import gossip
 from scripts.benches._signing_peer import signing
 from tests.support.built_peer import MissingTool
+from tests.support.figures import at_least, at_most, figure
 
 POOLS, TOKENS = 4_000, 120
 

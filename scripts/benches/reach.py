@@ -15,10 +15,10 @@ from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-from scripts.benches._baseline import ROOT
-from scripts.benches._figure import at_most, figure
+from tests.support.figures import at_most, figure
 from tests.support.reach.excuses import CASES, HARMLESS, TESTED_ELSEWHERE
 from tests.support.reach.states import all_states
+from tests.support.shared_data import ROOT
 
 CHECKERS = (
     *("campaign", "faults", "floods", "hedge_orders", "pairs"),

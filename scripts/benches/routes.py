@@ -20,7 +20,6 @@ from typing import NamedTuple
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import ChainId
 from keeper.trader import Client, RefusedError, TraderIntent
-from scripts.benches._figure import at_least, at_most, figure
 from tests.support.bridged_chains import (
     ETHER_UUSD,
     ETHEREUM,
@@ -30,6 +29,7 @@ from tests.support.bridged_chains import (
     BridgedChains,
     bridged_chains,
 )
+from tests.support.figures import at_least, at_most, figure
 from tests.support.trader_chains import USD
 
 DIRECTIONS = {

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from scripts.benches._figure import at_most, figure
+from tests.support.figures import at_most, figure
 from tests.support.order_strategies import Floats, Search, Situation
 from tests.support.shared_data import ROOT
 

@@ -15,15 +15,14 @@ from keeper.common.units import PPM
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
 from keeper.snapshot.quotes.pricing import UNCHANGED_AGE_S
-from scripts.benches import rpc
-from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._resource_usage import progress
 from scripts.benches._trader_crashes import LIQUIDATION_S, REPORT_S, CrashDay, StopDay
+from tests.support.figures import at_least, at_most, figure
 from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.resource_usage import progress
 from tests.support.shared_data import ROOT
 
 STOPS = ("crowd", "frozen", "kept")
-PARTS = ("fills", "waits", *STOPS, "crashes", "overdue", "rpc")
+PARTS = ("fills", "waits", *STOPS, "crashes")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
 VOTES_GAS = 90_000
 """What a transaction pays for the votes of four members."""
@@ -136,21 +135,6 @@ def _crash_days(day: str) -> list[Path]:
     return paths
 
 
-def overdue() -> None:
-    """Print the alerts of overdue work that whole members raise in a crash without any fault."""
-    command = [sys.executable, "-m", "scripts.benches._trader_overdue"]
-    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
-    for alert in seen["alerts"]:
-        progress(alert)
-    at_least("passive traders liquidated", seen["liquidated"], "accounts", 1)
-    at_least("withdrawn in the crash", seen["withdrawn_usd"], "USD", 1)
-    at_least("bridge transfers that arrived", seen["transfers"], "", 1)
-    figure("kinds of pending work", len(seen["shares"]), "")
-    for name, share in sorted(seen["shares"].items()):
-        figure(f"longest {name}", 100 * share, "% of its expected time")
-    at_most("false alerts of overdue work", len(seen["alerts"]), "", 0)
-
-
 def crashes(phases: int, day: str) -> None:
     """Print what the crash days do to traders."""
     outcomes = []
@@ -200,10 +184,6 @@ def main() -> None:
             crowd(arguments.triggers)
         elif part == "kept":
             kept(arguments.day)
-        elif part == "overdue":
-            overdue()
-        elif part == "rpc":
-            rpc.member()
         else:
             crashes(arguments.phases, arguments.day)
 

@@ -14,8 +14,8 @@ clock.install()
 import argparse
 from functools import partial
 
-from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resumable_lives import outcomes_of, parser_of
+from tests.support.figures import at_least, at_most, figure
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
 from tests.support.trader_lives.life import Life, Start
 from tests.support.trader_lives.owner import Owner

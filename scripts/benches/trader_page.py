@@ -14,8 +14,8 @@ from pathlib import Path
 
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
-from scripts.benches._figure import at_most
 from tests.support.browser import chromium
+from tests.support.figures import at_most
 from tests.support.trader_page import PageUser, running
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "trade.png"

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from scripts.benches._figure import at_least, at_most, figure
 from scripts.tools import mutants
 from scripts.tools.mutant_runner import (
     ALL_TESTS,
@@ -27,6 +26,7 @@ from scripts.tools.mutant_runner import (
     run,
 )
 from scripts.tools.mutants import Mutant
+from tests.support.figures import at_least, at_most, figure
 
 GOAL_PERCENT = 90
 DEFAULT_RUN_GOAL_PERCENT = 85

@@ -15,7 +15,7 @@ from keeper.common.abi import word
 from keeper.devnet.results import EXECUTED_TOPIC, logged_failures, read_events
 from keeper.devnet.scenarios.liquidation import until
 from keeper.settings import network
-from tests.support.shared_data import ROOT
+from tests.support.manual import commands_of, found_in
 from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
@@ -59,10 +59,8 @@ async def wait_for_a_win(folder, address, moment):
 
 
 async def test_a_new_policy_wins_and_goes_on_winning(tmp_path, anvil_binary):
-    page = (ROOT / "docs/tutorials/first-devnet.md").read_text(encoding="utf-8")
-    start, new, join = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).splitlines()
-    (again,) = re.findall(r"`(keeper devnet up .*?)`", page)
-    assert len(page.split()) <= 400
+    start, new, join = commands_of("tutorials/first-devnet.md")
+    (again,) = found_in("tutorials/first-devnet.md", r"`(keeper devnet up .*?)`")
     shell, net = Shell(tmp_path), tmp_path / "net"
     async with shell.terminal(start, "join it") as (devnet, _):
         await shell.types(new)

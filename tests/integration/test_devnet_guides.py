@@ -6,7 +6,7 @@ import shutil
 import pytest
 import trio
 
-from tests.support.shared_data import ROOT
+from tests.support.manual import examples_of
 from tests.support.shell import Shell
 from tests.support.timeouts import fail_after
 
@@ -26,7 +26,7 @@ keeper trade bitcoin exit "$(field line < deposit.json)" $(field address < walle
 
 async def follow(guide, folder, *more):
     """Run a guide's devnet section, and return the output of its steps."""
-    page = (ROOT / "docs" / "how-to" / guide).read_text()
+    page = examples_of(f"how-to/{guide}")
     section = page.partition("## Try it on a devnet")[2].partition("\n## ")[0]
     start, *steps = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     shell = Shell(folder)

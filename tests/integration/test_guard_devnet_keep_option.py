@@ -12,7 +12,7 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.scenarios.standalone import guard
 from keeper.web.client import request
 from tests.support.browser import chromium
-from tests.support.shared_data import ROOT
+from tests.support.manual import blocks_of, found_in
 from tests.support.shell import Shell
 from tests.support.timeouts import fail_after
 
@@ -52,9 +52,9 @@ async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Pa
 
 
 async def test_the_tutorials_trial_signs_on_the_page_and_survives_two_falls(tmp_path, monkeypatch):
-    page = (ROOT / "docs/tutorials/guard-a-position.md").read_text(encoding="utf-8")
-    start, shock, down = re.findall(r"`(keeper devnet .*?)`", page)
-    (steps,) = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)
+    page = "tutorials/guard-a-position.md"
+    start, shock, down = found_in(page, r"`(keeper devnet .*?)`")
+    (steps,) = blocks_of(page, "bash")
     enter, add, run = steps.splitlines()
     monkeypatch.setenv("BROWSER", "true")
     shell, log = Shell(tmp_path), tmp_path / "devnet.log"

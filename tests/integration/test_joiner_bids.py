@@ -3,15 +3,13 @@
 import pytest
 
 from tests.support.anvil import pinned_anvil
-from tests.support.finality_steps import FinalitySteps
-from tests.support.virtual_devnet.competition import FINALITY_S, JoinerPlan, run_joiner
+from tests.support.figures import figures_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
 
-@pytest.mark.parametrize("finality_s", [120, pytest.param(FINALITY_S, marks=pytest.mark.long)])
+@pytest.mark.parametrize("finality_s", [120, pytest.param(960, marks=pytest.mark.long)])
 def test_it_bids_for_orders_that_have_just_become_final(finality_s, tmp_path):
     pinned_anvil()
-    plan = JoinerPlan(block_s=2, finality=FinalitySteps(finality_s, 1), seconds=finality_s // 6)
-    result = run_joiner(plan, tmp_path)
-    assert result.joiner == result.auctions >= 5
+    seen = figures_of("tests.support.virtual_devnet.joiner", finality_s, tmp_path)
+    assert seen["with the joiner's bid"] == seen["auctions"] >= 5

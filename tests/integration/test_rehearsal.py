@@ -24,11 +24,10 @@ from keeper.devnet.nodes import geth
 from keeper.network.deploy import network_plan
 from tests.support.bitcoin_vault import require_litecoind
 from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
-from tests.support.shared_data import ROOT
+from tests.support.manual import blocks_of
 
 pytestmark = pytest.mark.anvil
-GUIDE = ROOT / "docs" / "tutorials" / "rehearse-a-network.md"
-START, *STEPS = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+START, *STEPS = blocks_of("tutorials/rehearse-a-network.md")
 
 
 @pytest.fixture

@@ -12,14 +12,14 @@ from keeper.settings import config
 from keeper.web.client import get_json
 from tests.integration.test_devnet_scenarios import up
 from tests.support.geth import FINALITY_S, ON_GETH, require_geth
+from tests.support.manual import blocks_of, commands_of
 from tests.support.scenarios import rebate_policy
-from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
-PAGE = (ROOT / "docs/tutorials/write-a-routing-policy.md").read_text(encoding="utf-8")
-COMMANDS = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
-RESTOCK, REBATES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+PAGE = "tutorials/write-a-routing-policy.md"
+COMMANDS = commands_of(PAGE)
+RESTOCK, REBATES = blocks_of(PAGE, "python")
 
 
 class Reader(Shell):

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shlex
 import subprocess
 import sys
@@ -15,7 +14,7 @@ import pytest
 from keeper.devnet.cluster import scaled_timeout
 from keeper.trader import Client
 from tests.support.anvil import anvil_binary
-from tests.support.shared_data import ROOT
+from tests.support.manual import commands_of, found_in
 
 __all__ = ["anvil_binary"]
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
@@ -73,12 +72,10 @@ class Reader:
 
     def follow(self, name, before_shock=lambda: None):
         """Run a tutorial, and return the output of each command."""
-        page, output = (ROOT / "docs" / "tutorials" / name).read_text(), {}
-        for file, code in re.findall(
-            r"[Ss]ave \w+ as `(.+?)`.*?```python\n(.*?)```", page, re.DOTALL
-        ):
+        page, output = f"tutorials/{name}", {}
+        for file, code in found_in(page, r"[Ss]ave \w+ as `(.+?)`.*?```python\n(.*?)```"):
             (self.folder / file).write_text(code)
-        for line in "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).splitlines():
+        for line in commands_of(page):
             if line.startswith("export "):
                 self.environment |= dict(pair.split("=") for pair in line.split()[1:])
                 continue
@@ -154,8 +151,7 @@ def test_both_tutorials_reach_their_results(tmp_path, anvil_binary):
         trading = pool.submit(lambda: check_trader(trader, trader.follow("trade-across-chains.md")))
         name = "write-a-liquidation-policy.md"
         output = "".join(author.follow(name, before_shock=trading.result).values())
-        page = (ROOT / "docs" / "tutorials" / name).read_text()
-        for amount in re.findall(r"\$(\d,\d{3})", page):
+        for amount in found_in(f"tutorials/{name}", r"\$(\d,\d{3})"):
             assert amount in output
         check_policy_author(author)
         assert len(started) == 2, "both tutorials start the same devnet, and one keeper joins"

@@ -5,14 +5,14 @@ from functools import partial
 import pytest
 import trio
 
-from scripts.benches._liquidator_market import (
+from scripts.benches.liquidator import SlowNode, many_pairs
+from tests.support.liquidator_market import (
     FALLS,
     DistantProvider,
     aave_loans,
     market,
     morpho_loans,
 )
-from scripts.benches.liquidator import SlowNode, many_pairs
 from tests.support.new_liquidator import PASSWORD
 from tests.support.timeouts import fail_after
 
@@ -29,7 +29,7 @@ async def until(keeper, holds):
 @pytest.mark.parametrize("loans", [aave_loans, morpho_loans])
 async def test_a_pushed_price_is_liquidated_without_an_estimate(loans, speed, monkeypatch):
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
-    monkeypatch.setattr("scripts.benches._liquidator_market.MORPHO_MARKETS", 2)
+    monkeypatch.setattr("tests.support.liquidator_market.MORPHO_MARKETS", 2)
     async with (
         market(1, loans) as chain,
         chain.keeper(100, f"--speed {speed}", pushed=True) as keeper,

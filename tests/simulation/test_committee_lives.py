@@ -1,13 +1,9 @@
 """Lives of a committee. They replace the system clocks, so each runs in its own process."""
 
-import json
-import subprocess
-import sys
-
 import pytest
 
 from tests.support.committee_lives.plan import Event, Mishap, Plan
-from tests.support.shared_data import ROOT
+from tests.support.figures import figures_of
 
 
 def test_any_twenty_seeds_in_a_row_have_every_change_and_mishap():
@@ -27,8 +23,5 @@ def test_any_twenty_seeds_in_a_row_have_every_change_and_mishap():
     ids=["a forgotten key", "a view without a seal", "an old share after an upgrade"],
 )
 def test_a_life_has_no_violation(seed, reached):
-    command = [sys.executable, "-m", "scripts.benches.committee_lives", f"--seeds={seed}"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr[-6000:] + done.stdout
-    figures = {row["name"]: row["value"] for row in map(json.loads, done.stdout.splitlines())}
+    figures = figures_of("scripts.benches.committee_lives", f"--seeds={seed}")
     assert figures[f"committee_lives_{reached}"] >= 1

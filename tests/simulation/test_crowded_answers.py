@@ -1,4 +1,4 @@
-"""Answers count beside other accounts' events. `scripts/bench clearing` runs the real limits."""
+"""Answers count beside other accounts' events."""
 
 import pytest
 
@@ -15,3 +15,9 @@ SCALE = 32
 def test_answers_count_beside_a_crowd(crowd, size):
     with lowered("keeper.snapshot.reports.facts:MAX_ANSWERS", facts.MAX_ANSWERS // SCALE):
         assert liquidated_despite_answers(crowd, size) == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("crowd", Crowd)
+def test_answers_count_beside_a_crowd_at_the_real_limit(crowd):
+    assert liquidated_despite_answers(crowd, 2_200) == 0

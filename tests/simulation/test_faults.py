@@ -1,13 +1,11 @@
 """A slice of the fault harness. It replaces the system clocks, so it runs in its own process."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
 from tests.support.faults.pinned import PINNED
-from tests.support.shared_data import ROOT
+from tests.support.figures import lines_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.usefixtures("anvil_binary")]
 
@@ -25,10 +23,7 @@ SLICE = (
 
 def harness(*options, bench="faults"):
     """Return the JSON lines of a run without violations."""
-    command = [sys.executable, "-m", f"scripts.benches.{bench}", *options]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr[-6000:] + done.stdout
-    return [json.loads(line) for line in done.stdout.splitlines()]
+    return lines_of(f"scripts.benches.{bench}", *options)
 
 
 def test_a_bridged_rescue_survives_a_slice_of_the_sweep():

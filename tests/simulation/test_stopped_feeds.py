@@ -222,3 +222,17 @@ def test_the_wait_ends_if_nobody_can_wind_the_positions_down():
     net.let_pass(2 * HOUR)
     net.wait(2)
     assert not shares(net, "leaver")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "story",
+    [
+        Story(Fault.STALE_TOKEN, 0.08, 0.15, resumes_after_s=4 * HOUR),
+        Story(Fault.LYING_LEADER, 0, 0.0099, resumes_after_s=3 * HOUR // 2),
+    ],
+    ids=["a stale token", "a lying leader"],
+)
+def test_a_leaver_gets_a_stayers_value_while_a_token_has_no_price(story):
+    gains = gains_in(story)
+    assert abs(gains.leaver) <= 0.001 * gains.stayer

@@ -24,7 +24,6 @@ from tests.support.lending import CACHE, E8, ETHER, USD
 
 BASE, ARBITRUM, ATTESTER = ChainId(8453), ChainId(42161), 7
 MESSENGER, TRANSMITTER = (known.table()["cctp"][name] for name in ("messenger", "transmitter"))
-BASE_DOMAIN = known.cctp_domain(BASE) or 0
 
 LOANS_PER_BLOCK = 50
 """At 450,000 gas each, this many fit into one block of 30 million."""

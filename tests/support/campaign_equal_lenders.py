@@ -245,17 +245,6 @@ def gains_in(story: Story) -> Gains:
     return Gains(stayer, net.holds("leaver") - stayer, newcomer - LENT, owner, unserved)
 
 
-def hedge_gain(notional: int, move: float) -> float:
-    """Return the owner's gain if the feed resumes directly after it has wound down its loser."""
-    net = lent(notional, WINDS_DOWN)
-    _begin(net, Story(Fault.STOPPED_VENUE, move))
-    net.let_retire()
-    net.wind_down_first("short" if move > 0 else "long")
-    net.resume()
-    net.wait(2)
-    return sum(map(net.result, OWNER))
-
-
 def _begin(net: LendingEconomy, story: Story) -> int:
     """Cause the fault, make the whole price move, and return when the fault began."""
     began = net.now

@@ -27,9 +27,8 @@ from keeper.devnet.playground import deposit_calls
 from keeper.devnet.scenarios.liquidation import cut_passed, until
 from keeper.network.deploy.contract_calls import transaction
 from keeper.web.client import get_json, request
-from tests.support.shared_data import ROOT
+from tests.support.manual import examples_of
 
-PAGE = ROOT / "docs" / "how-to" / "recover.md"
 WAIT_S = 120
 GOVERNOR_ACCOUNT = 5
 OMITTED_ACCOUNT = b"\x11" * 32
@@ -37,7 +36,7 @@ OMITTED_ACCOUNT = b"\x11" * 32
 
 def commands_by_heading() -> dict[str, list[str]]:
     """Return the command lines of each section of the page."""
-    sections = re.split(r"(?m)^#+ ", PAGE.read_text())
+    sections = re.split(r"(?m)^#+ ", examples_of("how-to/recover.md"))
     return {text.partition("\n")[0]: re.findall(r"(?m)^keeper .*", text) for text in sections}
 
 

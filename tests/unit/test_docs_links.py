@@ -21,3 +21,7 @@ def test_relative_links_lead_to_files():
 def test_the_index_lists_every_page():
     index = DOCS / "README.md"
     assert set(DOCS.rglob("*.md")) - linked(index) == {index}
+
+
+def test_the_first_tutorial_is_short() -> None:
+    assert len((DOCS / "tutorials/first-devnet.md").read_text().split()) <= 400

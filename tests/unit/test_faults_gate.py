@@ -34,7 +34,7 @@ def test_the_seed_chooses_the_case():
 def test_only_a_job_that_returns_true_passes():
     script = """
 import signal, sys
-from scripts.benches._fault_gate import run_jobs
+from tests.support.faults.jobs import run_jobs
 jobs = {
     "passes": lambda claim: claim(["a"]) == ["a"],
     "fails": lambda _: False,

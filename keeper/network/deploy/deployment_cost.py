@@ -21,7 +21,7 @@ from keeper.transactions.sessions.session import Session
 
 _CALL_GAS, _BYTE_GAS = (50_000, 100_000), (212, 1_480)
 """The gas of a call and of each byte of its data, under Osaka and under Amsterdam. They follow
-from the table in docs/reference/gas.md, and `scripts/bench deployment` checks the result."""
+from the table in docs/reference/gas.md, and a long test on geth checks the result."""
 _ARBITRUM, _NODE_INTERFACE = 42_161, "0x" + "c8".zfill(40)
 _ADVISED_PPM = 1_250_000
 """The advised balance as a share of the needed one, because fees move during a deployment."""

@@ -15,11 +15,11 @@ from typing import Any
 from keeper.contracts import artifact
 from keeper.devnet.cluster import KeeperProcess
 from p2p.frost.transcript import Recovery
-from scripts.benches._trader_waits import HUB
 from tests.support.committee_lives.network import CHAINS, CommitteeNetwork, until
 from tests.support.committee_lives.operators import Operators
 from tests.support.committee_lives.traders import Traders
 from tests.support.faults import clock
+from tests.support.virtual_devnet.planned import HUB
 
 ADVICE_S, PAYMENT_S, REASON_S = 150, 60, 90
 """How long keepers may run before they must be calm, have paid, and have named a reason."""

@@ -16,14 +16,14 @@ from keeper.snapshot.derive import Snapshot
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.ceremony import Ceremony
-from scripts.benches._trader_waits import HUB
-from scripts.benches._wind_down_network import ADMIN, DAY_S, HOUR_S
 from tests.support.committee_lives.checker import Checker, LifeEnded, LifeOutcome
 from tests.support.committee_lives.network import CHAINS, CommitteeNetwork, until
 from tests.support.committee_lives.operators import Operators
 from tests.support.committee_lives.plan import Mishap, Plan
 from tests.support.committee_lives.traders import Traders
 from tests.support.faults import clock
+from tests.support.virtual_devnet.planned import HUB
+from tests.support.wind_down.network import ADMIN, DAY_S, HOUR_S
 
 POOL_USD = 1_000_000
 CHANGE_S = 150

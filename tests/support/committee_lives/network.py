@@ -2,9 +2,11 @@
 
 import os
 import re
-import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, chdir, contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import (
+    contextmanager,
+    nullcontext,
+)
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -15,22 +17,17 @@ from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
+from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.deploy.contract_calls import transaction, view
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
 from p2p.frost.keys import KeyShare
-from scripts.benches import _trader_waits
-from scripts.benches._trader_waits import HUB, LATENCY_S, VENUE
-from scripts.benches._wind_down_network import BLOCK_S, WindDownNetwork
-from tests.support.anvil import pinned_anvil
 from tests.support.committee_lives.previous_release import previous_command, previous_nodes
 from tests.support.faults import clock
-from tests.support.faults.inline_policy import inline_policies
-from tests.support.finality_steps import ETHEREUM_STEPS
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes, running_home
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.finality_steps import FinalitySteps
+from tests.support.virtual_devnet.keepers import running_home
+from tests.support.virtual_devnet.planned import HUB, VENUE, run_planned
+from tests.support.wind_down.network import WindDownNetwork
 
 CHAINS = HUB, VENUE
 MEMBERS = 4
@@ -54,9 +51,9 @@ async def until(holds: Callable[[], Awaitable[object]], seconds: float, every_s:
 class CommitteeNetwork(WindDownNetwork):
     """A network with the parameters "main" and the default timelock."""
 
-    def __init__(self, anvils: dict[ChainId, Anvil], outdated: set[Path]) -> None:
-        super().__init__(anvils, ETHEREUM_STEPS)
-        self.outdated = outdated
+    def __init__(self, anvils: dict[ChainId, Anvil], steps: FinalitySteps) -> None:
+        super().__init__(anvils, steps)
+        self.outdated = set[Path]()
         """The homes in which the previous release is installed."""
         self.stopped_at: dict[int, float] = {}
         """When each keeper was last killed or stopped on its own."""
@@ -208,19 +205,6 @@ class CommitteeNetwork(WindDownNetwork):
             anvil.is_paused = False
 
 
-@asynccontextmanager
-async def _deployed(outdated: set[Path]) -> AsyncIterator[CommitteeNetwork]:
-    async with AsyncExitStack() as stack:
-        anvils = {}
-        for chain in CHAINS:
-            spec = AnvilSpec(chain, block_time_s=BLOCK_S[chain])
-            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
-        net = CommitteeNetwork(anvils, outdated)
-        await net.deploy(MEMBERS)
-        stack.push_async_callback(launch.stop_keepers, net.cluster)
-        yield net
-
-
 def _save_quickly(path: Path, share: KeyShare, password: bytes, random: Any, *_: object) -> None:
     """Use weak encryption also for `committee recover`, which has no option for it."""
     save_key_share(path, share, password, random, TEST_KDF_COST)
@@ -229,29 +213,15 @@ def _save_quickly(path: Path, share: KeyShare, password: bytes, random: Any, *_:
 def run_on_network(life: Callable[[CommitteeNetwork], Awaitable[None]], *, is_old: bool) -> None:
     """Run a life on a deployed network. If `is_old`, the previous release founds it."""
 
-    async def run() -> None:
-        async with _deployed(outdated) as net:
+    async def run(net: CommitteeNetwork) -> None:
+        net.outdated |= {Path.cwd() / f"keeper-{index}" for index in range(MEMBERS) if is_old}
+        with previous_nodes(net.outdated) if is_old else nullcontext():
             await life(net)
 
-    step_s = ETHEREUM_STEPS.step_s
-    virtual = clock.go_virtual(clock.now() // step_s * step_s, SocketClock())
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory())).resolve()
-        outdated = {folder / f"keeper-{index}" for index in range(MEMBERS) if is_old}
-        if is_old:
-            stack.enter_context(previous_nodes(outdated))
-            stack.enter_context(patch.object(_trader_waits, "COMMAND", previous_command()))
-        for context in (
-            chdir(folder),
-            virtual_anvils(ETHEREUM_STEPS, LATENCY_S),
-            keepers_as_tasks(),
-            locked_homes(),
-            inline_policies(),
-            patch("p2p.frost.keyfile.save_key_share", _save_quickly),
-            patch("keeper.devnet.cluster.POLL_S", 2.0),
-            patch.object(_trader_waits, "progress"),
-            patch("scripts.benches._wind_down_network.progress"),
-            patch.dict(os.environ, XDG_STATE_HOME=str(folder), COLUMNS="400"),
-        ):
-            stack.enter_context(context)
-        trio.run(run, clock=virtual)
+    with (
+        patch.object(CommitteeNetwork, "founders_program", previous_command() if is_old else None),
+        patch("p2p.frost.keyfile.save_key_share", _save_quickly),
+        patch("keeper.devnet.cluster.POLL_S", 2.0),
+        patch.dict(os.environ, COLUMNS="400"),
+    ):
+        run_planned(CommitteeNetwork, MEMBERS, run, has_sandbox=False, has_operators=True)

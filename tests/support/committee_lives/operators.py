@@ -23,13 +23,13 @@ from keeper.devnet import launch
 from keeper.devnet.cluster import KeeperProcess
 from keeper.transactions.calls import BatchCall
 from keeper.web.client import get_json
-from scripts.benches._trader_waits import COMMAND, HUB
-from scripts.benches._wind_down_network import ADMIN
 from tests.support.committee_lives.network import CHAINS, CommitteeNetwork
 from tests.support.committee_lives.previous_release import previous_command
 from tests.support.faults import clock
 from tests.support.faults.blocking import run_blocking
-from tests.support.in_process import exit_status
+from tests.support.in_process import exit_status, todays_program
+from tests.support.virtual_devnet.planned import HUB
+from tests.support.wind_down.network import ADMIN
 
 REPEAT_S = 30
 """An operator follows the same advice again after this long."""
@@ -58,7 +58,7 @@ class Operators:
         return later
 
     async def _status_of(self, keeper: KeeperProcess, line: str) -> int:
-        program = previous_command() if keeper.home in self._net.outdated else COMMAND
+        program = previous_command() if keeper.home in self._net.outdated else todays_program()
         status: int = await run_blocking(partial(exit_status, program, line.split()))
         return status
 

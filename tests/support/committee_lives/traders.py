@@ -3,9 +3,9 @@
 import json
 
 from keeper.common.units import symbol
-from scripts.benches._trader_waits import HUB, VENUE
 from tests.support.committee_lives.network import CommitteeNetwork, until
 from tests.support.faults import clock
+from tests.support.virtual_devnet.planned import HUB, VENUE
 
 SAVER, STOPPED, LIQUIDATED = 2, 3, 4
 DEPOSIT_USD, WITHDRAWAL_USD = 10_000, 1_000

@@ -5,10 +5,8 @@ The operator's part follows the manual: `keeper bridge add`, and the sections of
 
 # The member has no event to wait for.
 # ruff: noqa: ASYNC110
-import os
-import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, chdir
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 from unittest.mock import patch
@@ -32,16 +30,13 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
-from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.transport import Connection
 from tests.support.filler_lives import circle
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.trader_lives import world as traders
 from tests.support.trader_lives.chains import FINAL_S, LazyChain, hex_of
 from tests.support.trader_lives.commands import commands_in_loop, keeper
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import scratch_folder, start_of_step, virtual_keepers
 
 CHAINS = traders.HUB, traders.FIRST_VENUE
 USD = 10**6
@@ -282,17 +277,11 @@ def run_in_world[T](choices: SetUp, story: Callable[[World], Awaitable[T]]) -> T
         async with _built(choices) as world:
             return await story(world)
 
-    step_s = ETHEREUM_STEPS.step_s  # every run begins at the same moment of a step
-    virtual = clock.go_virtual(clock.now() // step_s * step_s, SocketClock())
     with (
-        tempfile.TemporaryDirectory() as folder,
-        chdir(folder),
-        patch.dict(os.environ, XDG_STATE_HOME=folder),
+        scratch_folder(),
         patch.multiple(traders, VENUES=CHAINS[1:], TICK_S=TICK_S),
         ExitStack() as polls,
-        virtual_anvils(),
-        keepers_as_tasks(),
-        inline_policies(),
+        virtual_keepers(start_s=start_of_step(ETHEREUM_STEPS), has_sandbox=False) as virtual,
     ):
         for name, seconds in SLOWER_POLLS_S.items():
             polls.enter_context(patch(f"keeper.{name}", seconds))

@@ -14,14 +14,9 @@ from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.devnet.sizing import DevnetSize
-from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.settings.parameters import Parameters
 from tests.support.anvil import CACHE
-from tests.support.faults import clock
-from tests.support.faults.inline_policy import instant_policies
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 BLOCK_S, ROUND_S = 2, 4
 """The time between two blocks, and between two rounds of a feed."""
@@ -74,12 +69,8 @@ def run_in_world[Result](
 
     with (
         tempfile.TemporaryDirectory() as folder,
-        virtual_anvils(),
-        keepers_as_tasks(),
-        instant_policies(),
+        virtual_keepers() as virtual,
         patch("keeper.devnet.cluster.POLL_S", BLOCK_S),
-        # The devnet of an earlier release has a shorter delay than its real networks.
-        patch.object(launch, "ORDER_DELAY_S", ORDER_DELAY_S),
         patch.object(DevnetSize, "block_s", BLOCK_S),
     ):
-        return trio.run(main, Path(folder), clock=clock.go_virtual(clock.now(), SocketClock()))
+        return trio.run(main, Path(folder), clock=virtual)

@@ -1,11 +1,10 @@
 """Start the three chains with their tokens and feeds, and run `keeper` commands against them."""
 
-import io
 import os
 import subprocess
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, chdir, contextmanager, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, chdir, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,12 +12,10 @@ from typing import Any
 from unittest.mock import patch
 
 import trio
-import typer
 
 from keeper.bridges import known
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.evm.multicall import MULTICALL3
-from keeper.cli.main import app
 from keeper.common.abi import calldata
 from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId
@@ -29,11 +26,10 @@ from keeper.devnet.protocols import multicall
 from keeper.network.deploy.contract_calls import creation
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.settings.keys import address_of
+from tests.support import in_process
 from tests.support.anvil import CACHE, pinned_anvil
 from tests.support.faults import clock
-from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.transport import Connection
-from tests.support.in_process import exit_status
 from tests.support.testnets.chains import (
     ARBITRUM,
     BASE,
@@ -46,8 +42,7 @@ from tests.support.testnets.chains import (
 )
 from tests.support.trader_lives import commands
 from tests.support.virtual_devnet.geths import virtual_geths
-from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 SEPOLIA_FEE = 15 * GWEI
 FINAL_S = 1_200
@@ -75,15 +70,12 @@ class World:
         self.member: KeeperProcess | None = None
         self.price = 3_000
         self.contracts = {one.id: _create_contracts(one) for one in self.chains.values()}
-        self._program = typer.main.get_command(app)
 
     async def keeper(self, line: str, status: int = 0) -> str:
         """Run a command that must end with a status, and return both of its streams."""
-        output = io.StringIO()
-        with redirect_stdout(output), redirect_stderr(output):
-            ended = await commands.run(partial(exit_status, self._program, line.split()))
-        assert (ended or 0) == status, f"keeper {line}\n{output.getvalue()}"
-        return output.getvalue()
+        ended = await in_process.attempt(line, commands.run)
+        assert ended.status == status, f"keeper {line}\n{ended.text}"
+        return ended.text
 
     async def write_plan(self) -> None:
         """Write the built-in plan as `net.toml`, with the addresses of these chains' contracts."""
@@ -221,8 +213,6 @@ def run_on_testnets[T](folder: Path, story: Callable[[World], Awaitable[T]]) -> 
         with (
             patch.dict(os.environ, HOME=os.getcwd(), XDG_STATE_HOME=os.getcwd(), COLUMNS="200"),
             patch("trio.open_tcp_stream", connect),
-            keepers_as_tasks(),
-            instant_policies(),
-            locked_homes(),
+            virtual_keepers(start_s=start_s, has_operators=True) as virtual,
         ):
-            return trio.run(main, clock=clock.go_virtual(start_s, SocketClock()))
+            return trio.run(main, clock=virtual)

@@ -1,23 +1,19 @@
 """Run several blocking commands at once inside the event loop; see faults/blocking.py."""
 
-import io
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
-from functools import cache
+from contextlib import contextmanager
 from types import SimpleNamespace
-from typing import Any
 from unittest.mock import patch
 
 import outcome
 import trio
-import typer
 from greenlet import getcurrent, greenlet
 
-from keeper.cli.main import app
 from keeper.common.units import ChainId
 from keeper.transactions.sessions.session import Session
 from tests.support.faults import clock
 from tests.support.faults.blocking import InlineExecutor, in_loop
+from tests.support.in_process import output_of
 
 
 class _Command(greenlet):  # type: ignore[misc]
@@ -75,15 +71,6 @@ async def run[T](work: Callable[[], T], wakes_at: Callable[[], float] = float) -
     return value
 
 
-@cache
-def _program() -> Any:
-    return typer.main.get_command(app)
-
-
 async def keeper(line: str) -> str:
-    """Run a `keeper` command, and return its output. Only one can run at a time."""
-    output, notes = io.StringIO(), io.StringIO()
-    with redirect_stdout(output), redirect_stderr(notes):
-        status = await run(lambda: _program()(line.split(), standalone_mode=False))
-    assert not status, f"keeper {line}\n{notes.getvalue()}{output.getvalue()}"
-    return output.getvalue()
+    """Run a `keeper` command, and return its output."""
+    return await output_of(line, run)

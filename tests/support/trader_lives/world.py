@@ -7,11 +7,9 @@ and polls Bitcoin and its own dashboard less often.
 # The member has no event to wait for.
 # ruff: noqa: ASYNC110
 import json
-import os
-import tempfile
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
-from contextlib import AsyncExitStack, asynccontextmanager, chdir
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -38,7 +36,6 @@ from keeper.trader.connection.call_data import call_data
 from keeper.web.client import get_json
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
-from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.transport import Connection
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.memory_books import SECTION, memory_books
@@ -48,9 +45,7 @@ from tests.support.trader_lives.chains import FINAL_S, LazyChain, hex_of
 from tests.support.trader_lives.commands import commands_in_loop, keeper
 from tests.support.trader_lives.feeds import MAX_DELAY_S, Feed
 from tests.support.trader_lives.keeper_urls import KeeperUrl
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import scratch_folder, start_of_step, virtual_keepers
 
 HUB, FIRST_VENUE, SECOND_VENUE = map(ChainId, (31_501, 31_502, 31_503))
 VENUES = FIRST_VENUE, SECOND_VENUE
@@ -378,18 +373,12 @@ def run_in_world[T](setting: Setting, story: Callable[[World], Awaitable[T]]) ->
         async with _built(setting) as world:
             return await story(world)
 
-    step_s = ETHEREUM_STEPS.step_s  # every run begins at the same moment of a step
-    virtual = clock.go_virtual(clock.now() // step_s * step_s, SocketClock())
     with (
-        tempfile.TemporaryDirectory() as folder,
-        chdir(folder),
-        patch.dict(os.environ, XDG_STATE_HOME=folder),
+        scratch_folder(),
         patch("keeper.chain.bitcoin.client.POLL_S", TICK_S),
         patch("keeper.node.dashboard.overview.POLL_S", 2 * TICK_S),
         patch("keeper.network.status.risk.REPORT_INTERVAL_S", 60),
         patch("keeper.trader.connection.reader.call_data", cache(call_data)),
-        virtual_anvils(),
-        keepers_as_tasks(),
-        inline_policies(),
+        virtual_keepers(start_s=start_of_step(ETHEREUM_STEPS), has_sandbox=False) as virtual,
     ):
         return trio.run(main, clock=virtual)

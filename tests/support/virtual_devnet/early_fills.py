@@ -31,11 +31,8 @@ from keeper.node.income.ledger import IncomeLedger
 from keeper.web.client import get_json
 from policies.records.income import IncomeKind
 from tests.support.faults.anvil_client import AnvilClient
-from tests.support.faults.inline_policy import instant_policies
-from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.incidents import revert
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 SETTINGS = "\n[filling]\nearly_exposure_usd = 2500\n[policy.filling]\nearly_risk_ppm = 50\n"
 USER, FEE, LIFE_S, WAIT_S = b"\x71" * 20, 10 * USD, 30, 8
@@ -153,7 +150,6 @@ async def main(finality_s: int, folder: Path, rivals: int) -> None:
 
 
 if __name__ == "__main__":
-    with virtual_anvils(), keepers_as_tasks(), instant_policies():
-        virtual = clock.go_virtual(clock.now(), SocketClock())
+    with virtual_keepers() as virtual:
         rivals = int(sys.argv[3]) if sys.argv[3:] else 0
         trio.run(main, int(sys.argv[1]), Path(sys.argv[2]), rivals, clock=virtual)

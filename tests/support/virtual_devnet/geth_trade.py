@@ -36,11 +36,8 @@ from keeper.devnet.traders import TraderActions, make_traders
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.fees import FeeOffer
 from tests.support.anvil import CACHE
-from tests.support.faults.inline_policy import instant_policies
 from tests.support.geth import FINALITY_S
-from tests.support.virtual_devnet.geths import virtual_geths
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock, instant_exits
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 BURN = BatchCall(None, b"\xfe", gas=geth.GAS_LIMIT // 4)
 """An invalid instruction uses all of its gas. Four of these raise the base fee by an eighth."""
@@ -144,6 +141,5 @@ async def main(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with virtual_geths(), keepers_as_tasks(), instant_policies(), instant_exits():
-        virtual = clock.go_virtual(clock.now(), SocketClock())
+    with virtual_keepers(has_geth=True) as virtual:
         trio.run(main, Path(sys.argv[1]), clock=virtual)

@@ -34,10 +34,7 @@ from keeper.network.epoch.resume_request import OPTION
 from keeper.node import backup
 from p2p.consensus.quorum import quorum
 from tests.support.faults.anvil_client import AnvilClient, NodeError
-from tests.support.faults.inline_policy import instant_policies
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 
 async def until(cluster: Cluster, name: str, holds: Callable[[], Awaitable[Any]]) -> None:
@@ -321,6 +318,5 @@ async def main(name: str, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with virtual_anvils(), keepers_as_tasks(), instant_policies():
-        virtual = clock.go_virtual(clock.now(), SocketClock())
+    with virtual_keepers() as virtual:
         trio.run(main, sys.argv[1], Path(sys.argv[2]), clock=virtual)

@@ -1,10 +1,9 @@
 """Count the auctions with the bid of a distant keeper without a seat, on virtual time.
 
-    python -m tests.support.virtual_devnet.joiner PLAN FOLDER
+    python -m tests.support.virtual_devnet.joiner FINALITY_S FOLDER
 
-PLAN is a `JoinerPlan` as JSON, and the output is a `JoinerResult`. The auctions are those of
-orders. They are the hardest to reach, because each opens in a view that moves the cut. The keepers
-are stopped while the orders wait for finality, which saves those views.
+The auctions are those of orders. They are the hardest to reach, because each opens in a view that
+moves the cut. The keepers are stopped while the orders wait for finality, which saves those views.
 """
 
 # ruff: noqa: E402
@@ -18,7 +17,6 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from unittest.mock import patch
 
-import msgspec
 import trio
 
 from keeper.common.units import ceil_div
@@ -33,13 +31,10 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in
 from tests.support.anvil import CACHE
-from tests.support.faults.inline_policy import inline_policies
+from tests.support.figures import figure
 from tests.support.finality_steps import FinalitySteps
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.competition import STATUS_POLL_S, JoinerPlan, JoinerResult
 from tests.support.virtual_devnet.distance import distant_node
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 MEMBERS = 2
 """A committee of this size gives no seat to a newcomer, and one member's bid closes a round."""
@@ -51,6 +46,9 @@ STARTS_APART_S = 13
 WARM_UP_S = 65
 ORDERS = 20
 AWARD_S = 20
+BLOCK_S = 2
+STATUS_POLL_S = 4
+"""At a devnet's usual rate, the requests for the status take a third of the CPU time."""
 
 
 async def _add_joiner(cluster: Cluster) -> None:
@@ -68,33 +66,32 @@ async def _add_joiner(cluster: Cluster) -> None:
             await wallet.send(*calls)
 
 
-async def _send_orders(cluster: Cluster, feeds: Feeds, plan: JoinerPlan) -> None:
+async def _send_orders(cluster: Cluster, feeds: Feeds, seconds: int) -> None:
     traders = arena_traders.ArenaTraders(cluster, feeds, PriceReplay([]), 1, sys.exit)
     with (
         patch.multiple(
             arena_traders,
-            ORDER_S=plan.seconds / ORDERS,
+            ORDER_S=seconds / ORDERS,
             ORDER_LIFE_S=3_600,
             URGENT_LIFE_S=3_600,
         ),
-        trio.move_on_after(plan.seconds),
+        trio.move_on_after(seconds),
     ):
         await traders.send_orders()
 
 
-async def _compete(cluster: Cluster, plan: JoinerPlan) -> None:
-    finality = plan.finality
+async def _compete(cluster: Cluster, finality: FinalitySteps) -> None:
+    seconds = finality.lag_s // 6  # in which the orders become final
     await _add_joiner(cluster)
-    bonded_at = finality.final_at(clock.now() + plan.block_s)
+    bonded_at = finality.final_at(clock.now() + BLOCK_S)
     await trio.sleep(bonded_at - finality.lag_s + WARM_UP_S - clock.now())
     first_final_at = finality.final_at(clock.now())
-    last_final_at = finality.final_at(clock.now() + plan.seconds)
+    last_final_at = finality.final_at(clock.now() + seconds)
     async with publishing_prices(cluster) as (feeds, nursery):
-        nursery.start_soon(_send_orders, cluster, feeds, plan)
+        nursery.start_soon(_send_orders, cluster, feeds, seconds)
         await trio.sleep(first_final_at - WARM_UP_S - clock.now())
-        # The joiner's own polls must not find the cut: they follow the members' after a step, and
-        # precede them while the final block keeps moving.
-        for keeper in cluster.keepers if finality.step_s > 1 else reversed(cluster.keepers):
+        # The joiner's own polls must not find the cut, so they precede the members'.
+        for keeper in reversed(cluster.keepers):
             await keeper.start()
             await trio.sleep(STARTS_APART_S)
         final_read_s = ceil_div(finality.lag_s + finality.step_s, 16)
@@ -102,7 +99,7 @@ async def _compete(cluster: Cluster, plan: JoinerPlan) -> None:
     await launch.stop_keepers(cluster)
 
 
-async def main(plan: JoinerPlan, folder: Path) -> JoinerResult:
+async def main(finality: FinalitySteps, folder: Path) -> None:
     starting = launch.run_cluster(
         folder,
         CACHE,
@@ -112,7 +109,7 @@ async def main(plan: JoinerPlan, folder: Path) -> JoinerResult:
         policies={"filling": "filling"},
         tick_ms=TICK_MS,
         accounts=1 + SPARE_ACCOUNTS,
-        finality_s=plan.finality.lag_s + plan.finality.step_s,
+        finality_s=finality.lag_s + finality.step_s,
     )
     async with AsyncExitStack() as stack:
         with (  # blocks are final at once while the network is founded
@@ -122,25 +119,22 @@ async def main(plan: JoinerPlan, folder: Path) -> JoinerResult:
             cluster = await stack.enter_async_context(starting)
             await cluster.wait("a sealed view", liquidation.all_sealed, 200)
             await launch.stop_keepers(cluster)
-        await _compete(cluster, plan)
+        await _compete(cluster, finality)
     record = entries_in(cluster.keepers[0].home / "records")
     auctions = [entry for entry in record if isinstance(entry, AuctionRecord)]
     bids = Counter(bid.bidder for auction in auctions for bid in auction.bids if bid.counted)
-    *members, joiner = (bids[keeper.keys.address] for keeper in cluster.keepers if keeper.keys)
-    return JoinerResult(auctions=len(auctions), joiner=joiner, members=members)
+    joiner = cluster.keepers[-1].keys
+    assert joiner is not None
+    figure("auctions", len(auctions), "")
+    figure("with the joiner's bid", bids[joiner.address], "")
 
 
 if __name__ == "__main__":
-    given = msgspec.json.decode(sys.argv[1], type=JoinerPlan)
-    directory = Path(sys.argv[2])
+    steps, directory = FinalitySteps(int(sys.argv[1]), 1), Path(sys.argv[2])
     with (
-        virtual_anvils(given.finality, RPC_ROUND_TRIP_S),
-        keepers_as_tasks(),
-        inline_policies(),
+        virtual_keepers(steps, RPC_ROUND_TRIP_S, has_sandbox=False) as virtual,
         patch("keeper.devnet.cluster.POLL_S", STATUS_POLL_S),
         distant_node(directory / "joiner", ONE_WAY_S),
-        patch.object(DevnetSize, "block_s", given.block_s),
+        patch.object(DevnetSize, "block_s", BLOCK_S),
     ):
-        virtual = clock.go_virtual(clock.now(), SocketClock())
-        result = trio.run(main, given, directory, clock=virtual)
-    sys.stdout.buffer.write(msgspec.json.encode(result))
+        trio.run(main, steps, directory, clock=virtual)

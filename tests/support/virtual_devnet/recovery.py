@@ -14,11 +14,8 @@ from pathlib import Path
 
 import trio
 
-from tests.support.faults.inline_policy import instant_policies
 from tests.support.recovery_stories import aged_network, known_owners
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 
 async def _play(folder: Path, events: int, views: int) -> None:
@@ -40,6 +37,5 @@ async def _play(folder: Path, events: int, views: int) -> None:
 
 
 if __name__ == "__main__":
-    virtual = clock.go_virtual(clock.now(), SocketClock())
-    with virtual_anvils(), keepers_as_tasks(), instant_policies():
+    with virtual_keepers() as virtual:
         trio.run(_play, Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), clock=virtual)

@@ -24,11 +24,8 @@ from keeper.network.deploy.contract_calls import view
 from keeper.network.status.risk import REPORT_INTERVAL_S
 from keeper.network.status.vault_balances import READ_S
 from tests.support.anvil import CACHE
-from tests.support.faults.inline_policy import instant_policies
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.rig import virtual_keepers
 from tests.support.virtual_devnet.routing_policy import refill_policy
-from tests.support.virtual_devnet.socket_clock import SocketClock
 
 LATENCY_S = 24
 """Two samples of the chain's head, and two views."""
@@ -91,6 +88,5 @@ async def main(finality_s: int, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with virtual_anvils(), keepers_as_tasks(), instant_policies():
-        virtual = clock.go_virtual(clock.now(), SocketClock())
+    with virtual_keepers() as virtual:
         trio.run(main, int(sys.argv[1]), Path(sys.argv[2]), clock=virtual)

@@ -19,9 +19,8 @@ from tests.support.faults.defaults.user import Holdings, SetUp, User
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.duty import THRESHOLD, OnDuty
 from tests.support.faults.stories.loans import raw
-from tests.support.faults.stories.trader import run_client
 from tests.support.faults.world import World
-from tests.support.in_process import exit_status
+from tests.support.in_process import exit_status, run_client
 from tests.support.lending import E8, ETHER, USD
 
 BUDGET = 10_000

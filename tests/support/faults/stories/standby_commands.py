@@ -44,10 +44,10 @@ from tests.support.faults import clock
 from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.services import Service
-from tests.support.faults.stories.trader import run_client
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
+from tests.support.in_process import run_client
 from tests.support.lending import CACHE, E8, ETHER, USD
 from tests.support.morpho import deploy_morpho
 from tests.support.trader_chains import HUB, VENUE, deploy_network

@@ -5,31 +5,23 @@ repeats a command until it reports success, and again if a reorg undoes it. No c
 effect twice, report a success that the chain lacks, or report a refusal although it took effect.
 """
 
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from types import SimpleNamespace
-from typing import Any
-from unittest.mock import patch
 
-import outcome
 import trio
 
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
 from keeper.trader import Client, RefusedError
-from keeper.trader.connection import session as connection
 from keeper.trader.connection.session import hex_of
 from keeper.trader.intents.intent import TraderIntent
-from keeper.transactions.sessions.session import Session
 from tests.support.anvil import chain_of, pinned_anvil
-from tests.support.faults.blocking import in_loop, run_blocking
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
+from tests.support.in_process import run_client
 from tests.support.trader_chains import HUB, KEY, USD, VENUE, deploy_network
 
 DEPOSIT, DELIVERY = 6_000, 3_000
@@ -39,21 +31,6 @@ REPEAT_S, MAX_REPEAT_S = 6.0, 24.0
 """The trader's pause before a repeat doubles from the first to the second. The repeats count toward
 the cost, and only the first pause is added to the time allowed for recovery."""
 _APPROVE = calldata("approve(address,uint256)", bytes(20), 0)[:4]
-
-
-async def run_client(command: Callable[[], Any]) -> Any:
-    """Return the result of a trader's command, whose requests and sleeps happen in this loop."""
-
-    def blocking_session(urls: Mapping[ChainId, Sequence[str]]) -> SimpleNamespace:
-        session = Session(nursery, urls, lambda _: None)
-        return SimpleNamespace(run=lambda work: in_loop(work, session))
-
-    clock = SimpleNamespace(monotonic=time.monotonic, sleep=partial(in_loop, trio.sleep))
-    with patch.multiple(connection, BlockingSession=blocking_session, time=clock):
-        async with trio.open_nursery() as nursery:
-            result = await outcome.acapture(run_blocking, command)
-            nursery.cancel_scope.cancel()
-    return result.unwrap()
 
 
 class Trader(Story):

@@ -18,7 +18,7 @@ from functools import partial
 from multiprocessing.connection import Connection, Pipe, wait
 from multiprocessing.context import ForkProcess
 
-from scripts.benches._figure import at_most, figure
+from tests.support.figures import at_most, figure
 
 COSTLY = (
     "duty",

@@ -1,4 +1,4 @@
-"""The story `retired_feed` of `scripts/bench wind_down`: the venue's feed stops for three days."""
+"""The story `retired_feed`: the venue's feed stops for three days."""
 
 from dataclasses import replace
 from functools import partial
@@ -9,8 +9,8 @@ import trio
 from keeper.common.units import symbol
 from keeper.contracts.records.perps import FEED_RETIRED_S, POSITION_TOPIC
 from keeper.network.deploy.contract_calls import creation, transaction, view
-from scripts.benches._trader_waits import USD, VENUE, with_row
-from scripts.benches._wind_down_network import BLOCK_S, HOUR_S, WindDownNetwork
+from tests.support.virtual_devnet.planned import USD, VENUE, with_row
+from tests.support.wind_down.network import BLOCK_S, HOUR_S, WindDownNetwork
 
 TRADER, LONG, SHORT, NEWCOMER = range(2, 6)
 """One owner has the long and the short."""

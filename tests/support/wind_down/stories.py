@@ -1,6 +1,6 @@
-"""Play one story of `scripts/bench wind_down`, and print its results as JSON.
+"""Play one story in which money leaves a network, and print its results as JSON.
 
-    python -m scripts.benches._wind_down_stories STORY MEMBERS SECONDS_TO_FINALITY LENT_DOLLARS
+    python -m tests.support.wind_down.stories STORY MEMBERS SECONDS_TO_FINALITY LENT_DOLLARS
 
 Run this module as its own process: it replaces the clocks.
 """
@@ -11,12 +11,9 @@ from tests.support.faults import clock
 clock.install()
 
 import json
-import os
 import re
 import sys
-import tempfile
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack, chdir
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -26,19 +23,14 @@ import trio
 
 from keeper.contracts.records.positions import SystemAccount
 from keeper.devnet import launch
-from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.network.epoch.resume_request import OPTION
-from scripts.benches._resource_usage import progress
-from scripts.benches._retired_feed import TwoFeedNetwork, retired_feed
-from scripts.benches._trader_waits import HUB, LATENCY_S, VENUE
-from scripts.benches._wind_down_network import BLOCK_S, DAY_S, HOUR_S, LENDER, WindDownNetwork
-from tests.support.anvil import pinned_anvil
-from tests.support.faults.inline_policy import instant_policies
 from tests.support.finality_steps import FinalitySteps
-from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.in_process import attempt
+from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.distance import distant_node
-from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.virtual_devnet.planned import HUB, VENUE, run_planned
+from tests.support.wind_down.network import BLOCK_S, DAY_S, HOUR_S, LENDER, WindDownNetwork
+from tests.support.wind_down.retired_feed import TwoFeedNetwork, retired_feed
 
 WINNER, LOSER, BYSTANDER, LATE, SECOND_LENDER = range(2, 7)
 """The loser's collateral is WETH. The bystander and the late owner never trade."""
@@ -252,18 +244,6 @@ async def _withdraw_bonds(net: WindDownNetwork) -> float:
     return min(shares)
 
 
-async def forgotten(net: WindDownNetwork, lent_usd: int) -> Results:
-    """One trader keeps its position, and the lender leaves."""
-    await day_old(net, lent_usd)
-    await net.age(DAY_S)
-    await net.open({WINNER: SIZE_ETH})
-    await net.settle()
-    await leave_pool(net)
-    await net.age(DAY_S)  # its credit has expired
-    await net.settle(2)
-    return {"position_usd": SIZE_ETH * net.price_usd, "kept_usd": await net.shares_usd(LENDER)}
-
-
 async def old_backups(net: WindDownNetwork, lent_usd: int) -> Results:
     """Every kind of payment is made after the backups, to which all members then return."""
     await day_old(net, lent_usd)
@@ -286,7 +266,7 @@ async def old_backups(net: WindDownNetwork, lent_usd: int) -> Results:
     discount_usd = (await net.held(net.pool))["WETH"] / 100
     await net.restore()
     line = f"network committee resume --yes --home {net.members[0].home}"
-    status, _, notes = await net.attempt(line)
+    status, _, notes = await attempt(line)
     if not status or OPTION not in notes:
         raise RuntimeError(f"the backup was not refused: {notes}")
     progress(plan := await net.resume(OPTION))
@@ -353,39 +333,22 @@ async def distance(net: WindDownNetwork, lent_usd: int) -> Results:
     }
 
 
-STORIES = {story.__name__: story for story in (end, forgotten, old_backups, distance, retired_feed)}
-
-
-async def main(story: str, members: int, steps: FinalitySteps, lent_usd: int) -> Results:
-    """Deploy the network, and play a story."""
-    async with AsyncExitStack() as stack:
-        anvils = {}
-        for chain in (HUB, VENUE):
-            spec = AnvilSpec(chain, block_time_s=BLOCK_S[chain])
-            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
-        net = (TwoFeedNetwork if story == "retired_feed" else WindDownNetwork)(anvils, steps)
-        await net.deploy(members)
-        stack.push_async_callback(launch.stop_keepers, net.cluster)
-        if story == "distance":
-            stack.enter_context(distant_node(Path.cwd() / f"keeper-{DISTANT_MEMBER}", ONE_WAY_S))
-        return await STORIES[story](net, lent_usd)
+STORIES = {story.__name__: story for story in (end, old_backups, distance, retired_feed)}
 
 
 def play(story: str, members: int, final_s: int, lent_usd: int) -> Results:
-    """Run a story on virtual time, in a temporary directory. `final_s` is the mean finality."""
+    """Run a story on a new network. `final_s` is the mean finality."""
+
+    async def run(net: WindDownNetwork) -> Results:
+        if story != "distance":
+            return await STORIES[story](net, lent_usd)
+        with distant_node(Path.cwd() / f"keeper-{DISTANT_MEMBER}", ONE_WAY_S):
+            return await distance(net, lent_usd)
+
+    kind = TwoFeedNetwork if story == "retired_feed" else WindDownNetwork
     steps = FinalitySteps(final_s * 4 // 5, final_s * 2 // 5)
-    virtual = clock.go_virtual(clock.now() // steps.step_s * steps.step_s, SocketClock())
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        chdir(folder),
-        virtual_anvils(steps, LATENCY_S),
-        keepers_as_tasks(),
-        locked_homes(),
-        instant_policies(),
-        patch("keeper.devnet.cluster.POLL_S", 2.0),
-    ):
-        os.environ |= {"XDG_STATE_HOME": folder, "KEEPER_PASSWORD": launch.PASSWORD}
-        return trio.run(main, story, members, steps, lent_usd, clock=virtual)
+    with patch("keeper.devnet.cluster.POLL_S", 2.0):
+        return run_planned(kind, members, run, steps, has_operators=True)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
 """The guard and the liquidator when a bridge, interest or gas decides the result, and no price.
 
-    scripts/bench steady_prices [--part PART]
+    python -m tests.support.faults.steady_prices PART
 
-Whole keepers run in the fault harness on virtual time. `--help` lists the parts.
+Whole keepers run in the fault harness on virtual time.
 """
 
-# ruff: noqa: E402, ASYNC110  (the bench polls the keeper and the chains)
+# ruff: noqa: E402, ASYNC110  (a story polls the keeper and the chains)
 import os
 import sys
 
@@ -16,7 +16,6 @@ from tests.support.faults import clock
 
 clock.install()
 
-import argparse
 import json
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -26,10 +25,8 @@ from functools import partial
 import trio
 
 from keeper.devnet.contract_harness import MAX_UINT
-from scripts.benches._figure import at_least, at_most, figure
 from tests.support.faults.catalog import Fault
 from tests.support.faults.circle import NOTICE_S, SLOW_TRIGGER, Outage
-from tests.support.faults.pinned import UNSEARCHABLE
 from tests.support.faults.runner import Runner, built
 from tests.support.faults.stories.interest_liquidation import (
     RATE_PER_S,
@@ -39,9 +36,10 @@ from tests.support.faults.stories.interest_liquidation import (
 from tests.support.faults.stories.liquidations import AaveLiquidation
 from tests.support.faults.stories.loans import BridgedRescue, LocalRescue, raw
 from tests.support.faults.stories.morpho_orders import AcrossOrder
-from tests.support.faults.stories.orders import BridgeOrderRescue, Standby
+from tests.support.faults.stories.orders import BridgeOrderRescue
 from tests.support.faults.story import Story
 from tests.support.faults.world import World
+from tests.support.figures import at_least, at_most, figure
 from tests.support.lending import ETHER, USD
 
 STARTS_S = range(40, 70, 5)
@@ -162,16 +160,6 @@ async def interest() -> list[bool]:
     return [at_least("steady_interest_races_won", won, "liquidations", INTEREST_LOANS)]
 
 
-async def delivery() -> list[bool]:
-    """Refuse the search for a dead keeper's transfer until a second one has left."""
-    async with built(Standby()) as runner:
-        outcome = runner.run([Fault.parse(text) for text in UNSEARCHABLE.split()])
-    return [
-        at_least("steady_search_faults_struck", outcome.struck, "", len(UNSEARCHABLE.split())),
-        at_most("steady_undelivered_after_30_minutes", outcome.undelivered_usd, "USD", 0),
-    ]
-
-
 class CrashOfManyLoans(AaveLiquidation):
     """Loans of $20,000 become liquidatable at a crash's fee. The keeper has the advised gas."""
 
@@ -234,19 +222,9 @@ async def idle() -> list[bool]:
 
 
 PARTS = {
-    part.__name__: part
-    for part in (cctp_order, cctp_own_funds, across_order, interest, delivery, gas, idle)
+    part.__name__: part for part in (cctp_order, cctp_own_funds, across_order, interest, gas, idle)
 }
 
 
-def main() -> bool:
-    """Print the figures, and return whether all meet their goals."""
-    parser = argparse.ArgumentParser(description="Measure the guard and the liquidator.")
-    parser.add_argument("--part", action="append", choices=PARTS, help="repeatable; all by default")
-    names = parser.parse_args().part or PARTS
-    goals = [goal for name in names for goal in trio.run(PARTS[name])]
-    return all(goals)
-
-
 if __name__ == "__main__":
-    sys.exit(int(not main()))
+    sys.exit(int(not all(trio.run(PARTS[sys.argv[1]]))))

@@ -45,13 +45,10 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from keeper.web.client import get_json
-from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._resource_usage import progress
 from tests.support.anvil import CACHE
-from tests.support.faults.inline_policy import instant_policies
-from tests.support.virtual_devnet.anvils import virtual_anvils
-from tests.support.virtual_devnet.keepers import keepers_as_tasks
-from tests.support.virtual_devnet.socket_clock import SocketClock
+from tests.support.figures import at_least, at_most, figure
+from tests.support.resource_usage import progress
+from tests.support.virtual_devnet.rig import virtual_keepers
 
 OWNER = b"\x11" * 20
 TRADERS, PLAY_S, AUCTION_S, AWAY_S = 20, 40, 15, 45
@@ -199,12 +196,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--finality", type=int, default=0)
     parser.add_argument("--dir", help="an empty directory that keeps the homes and logs")
-    options, virtual = parser.parse_args(), clock.go_virtual(clock.now(), SocketClock())
+    options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as folder,
-        virtual_anvils(),
-        keepers_as_tasks(),
-        instant_policies(),
+        virtual_keepers() as virtual,
     ):
         trio.run(_run, Path(options.dir or folder), options.finality, clock=virtual)
 

@@ -1,4 +1,4 @@
-"""Measure what a trader is shown and told, in the world of `trader_lives`, on virtual time.
+"""Check what a trader is shown and told in one story, whose name is the argument.
 
 profit     the shown profit after 28 days against the wallet, with USDC
 cover      the health of a hedge whose winning pool cannot pay all gains
@@ -12,12 +12,9 @@ from tests.support.faults import clock
 
 clock.install()
 
-import argparse
 import sys
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
-from multiprocessing import get_context
 
 import trio
 
@@ -25,8 +22,8 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._resource_usage import progress
+from tests.support.figures import at_least, at_most, figure
+from tests.support.resource_usage import progress
 from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
 from tests.support.trader_lives.feeds import differing_feeds
@@ -166,28 +163,13 @@ async def frozen(world: World) -> bool:
     return all(goals)
 
 
-def _run[T](setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
-    """Return a story's result from a process of its own."""
-    with ProcessPoolExecutor(1, get_context("fork")) as process:
-        return process.submit(run_in_world, setting, story).result()
-
-
-PARTS: dict[str, Callable[[], bool]] = {
-    "profit": lambda: _run(Setting(CURRENT_VERSION, 50_000), profit),
-    "cover": lambda: _run(Setting(CURRENT_VERSION, 5_000), cover),
-    "cancel": lambda: _run(Setting(CURRENT_VERSION, 50_000, venue_block_s=2), cancel),
-    "rush": lambda: _run(UNTIDY, rush),
-    "frozen": lambda: _run(UNTIDY, frozen),
+PARTS: dict[str, tuple[Setting, Callable[[World], Awaitable[bool]]]] = {
+    "profit": (Setting(CURRENT_VERSION, 50_000), profit),
+    "cover": (Setting(CURRENT_VERSION, 5_000), cover),
+    "cancel": (Setting(CURRENT_VERSION, 50_000, venue_block_s=2), cancel),
+    "rush": (UNTIDY, rush),
+    "frozen": (UNTIDY, frozen),
 }
 
-
-def main() -> bool:
-    """Return whether the selected parts meet their goals."""
-    parser = argparse.ArgumentParser(description="Measure what a trader is shown and told.")
-    parser.add_argument("--part", action="extend", nargs="+", choices=PARTS, help="all by default")
-    goals = [PARTS[name]() for name in parser.parse_args().part or PARTS]
-    return all(goals)
-
-
 if __name__ == "__main__":
-    sys.exit(0 if main() else 1)
+    sys.exit(int(not run_in_world(*PARTS[sys.argv[1]])))

@@ -1,17 +1,15 @@
-"""The network of `scripts/bench wind_down`: whole keepers on virtual time, and its users' commands.
+"""A planned network that lives for days, and its users' commands.
 
 A cut moves only at a step of finality. The keepers therefore run for a short time after each step
 that matters, and are stopped in between, while the chains make long blocks.
 """
 
 # A thread for file access would let virtual time pass.
-import io
 import json
 import re
 import shutil
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import redirect_stderr, redirect_stdout
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from string import Template
 from typing import Any
@@ -26,15 +24,12 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.web.client import get_json
-from scripts.benches._resource_usage import progress
-from scripts.benches._trader_waits import COMMAND, HUB, PRICE_USD, VENUE, Journey, with_row
 from tests.support.faults import clock
-from tests.support.faults.stories.trader import run_client
 from tests.support.finality_steps import FinalitySteps
-from tests.support.in_process import exit_status
-from tests.support.shared_data import ROOT
+from tests.support.in_process import attempt, output_of
+from tests.support.manual import examples_of
+from tests.support.virtual_devnet.planned import HUB, PRICE_USD, VENUE, PlannedNetwork, with_row
 
-PAGE = ROOT / "docs" / "how-to" / "end-a-network.md"
 HOUR_S, DAY_S = 3_600, 86_400
 ADMIN, LENDER = 0, 1
 """Accounts of the chains' mnemonic. The lender is also the founder, and 2 to 9 are traders."""
@@ -47,41 +42,27 @@ LONG_BLOCKS = 20
 """The blocks of a long wait. Its last finality periods have regular ones, which clients count."""
 
 
-def page_commands() -> dict[int, list[str]]:
-    """Return the command lines of each numbered step of the page."""
-    steps = re.split(r"(?m)^## ", PAGE.read_text())[1:]
-    return {int(text[0]): re.findall(r"(?m)^keeper (.*)", text) for text in steps}
-
-
-class WindDownNetwork(Journey):
+class WindDownNetwork(PlannedNetwork):
     """A network with the parameters "main", USDC and WETH as collateral, and one venue."""
 
+    block_s = BLOCK_S
+
     def __init__(self, anvils: dict[ChainId, Anvil], steps: FinalitySteps) -> None:
-        super().__init__(anvils)
-        self.steps, self.price_usd = steps, PRICE_USD
+        super().__init__(anvils, steps)
+        self.price_usd = PRICE_USD
         self.final_s = steps.lag_s + steps.step_s + BLOCK_S[HUB]
         self.tokens: dict[str, bytes] = {}
         self.has_stopped_feed = False
         """Whether the venue's feed of ether publishes nothing."""
-        self.page, self.typed = page_commands(), set[str]()
+        self.typed = set[str]()
         Path(f"{ADMIN}.key").touch(0o600)
         Path(f"{ADMIN}.key").write_text(anvils[HUB].key(ADMIN).hex())
 
     # commands
 
-    async def attempt(self, line: str) -> tuple[int, str, str]:
-        """Run a command, and return its exit status, its output and its notes."""
-        output, notes = io.StringIO(), io.StringIO()
-        with redirect_stdout(output), redirect_stderr(notes):
-            status = await run_client(partial(exit_status, COMMAND, line.split()))
-        return status, output.getvalue(), notes.getvalue()
-
     async def run(self, line: str, statuses: Sequence[int] = (0,)) -> str:
         """Run a command that must end with one of these statuses, and return its output."""
-        status, output, notes = await self.attempt(line)
-        if status not in statuses:
-            raise RuntimeError(f"keeper {line}: status {status}\n{output}{notes}")
-        return output
+        return await output_of(line, statuses=statuses)
 
     async def as_owner(self, owner: int, line: str) -> str:
         """Run a command of `keeper trade`."""
@@ -104,6 +85,12 @@ class WindDownNetwork(Journey):
                 with trio.move_on_after(BLOCK_S[HUB]):
                     await done.wait()
         return outputs[0]
+
+    @cached_property
+    def page(self) -> dict[int, list[str]]:
+        """The command lines of each numbered step of the page."""
+        steps = re.split(r"(?m)^## ", examples_of("how-to/end-a-network.md"))[1:]
+        return {int(text[0]): re.findall(r"(?m)^keeper (.*)", text) for text in steps}
 
     def from_page(self, step: int, number: int = 0, *, who: int | Path, **values: object) -> str:
         """Return a line of the page for an owner, or for the keeper of a home."""
@@ -162,7 +149,6 @@ class WindDownNetwork(Journey):
         """Let up to eight finality periods pass until a condition holds."""
         for _ in range(8):
             if await holds():
-                progress(what)
                 return
             await self.settle()
         raise TimeoutError(f"never: {what}: {await self.members[0].ready()}")
@@ -307,7 +293,7 @@ class WindDownNetwork(Journey):
         plans = []
         for member in self.members:
             line = f"network committee resume --yes --home {member.home} {options}"
-            status, output, notes = await self.attempt(line)
+            status, output, notes = await attempt(line)
             if status and "has not halted" not in notes:  # a quorum is enough
                 raise RuntimeError(f"keeper {line}\n{output}{notes}")
             plans.append(output)

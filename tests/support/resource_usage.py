@@ -43,12 +43,6 @@ def resident_mb(pid: int) -> float:
     return int(pages) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
-def peak_mb(pid: int) -> float:
-    """Return the most resident memory that a process has had."""
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
-
-
 def private_mb(pid: int) -> float:
     """Return the memory of a process without file-backed pages, which the kernel can reclaim."""
     _, resident, shared, *_ = Path(f"/proc/{pid}/statm").read_text().split()

@@ -1,0 +1,33 @@
+"""Read the examples of the manual that tests execute.
+
+A long test that read a whole page would run again in a release after any change of its prose. These
+functions return only a part of a page, and tell `scripts/release` to watch only that part.
+"""
+
+import re
+import sys
+from typing import Any
+
+from tests.support.shared_data import ROOT
+
+
+def found_in(page: str, pattern: str) -> list[Any]:
+    """Return all matches in a page below docs/. A dot of the pattern matches line ends too."""
+    path = ROOT / "docs" / page
+    sys.audit("flowkeeper.excerpt", str(path), pattern)
+    return re.findall(pattern, path.read_text(encoding="utf-8"), re.DOTALL)
+
+
+def blocks_of(page: str, language: str = "sh") -> list[str]:
+    """Return the code blocks of a language."""
+    return found_in(page, rf"```{language}\n(.*?)```")
+
+
+def commands_of(page: str) -> list[str]:
+    """Return the lines of all shell blocks."""
+    return "".join(blocks_of(page)).splitlines()
+
+
+def examples_of(page: str) -> str:
+    """Return a page with only its headings and its code blocks."""
+    return "".join(found_in(page, r"(?m)^#+ .*?\n|^```.*?^```\n"))

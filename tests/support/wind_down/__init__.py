@@ -1,0 +1,1 @@
+"""Stories in which everybody's money leaves a network of whole keepers."""
