@@ -52,7 +52,10 @@ class GuardService:
         if self._host.config.guard.serve_published:
             services.tasks.append(self._serve_published_orders)
         services.reporters.append(self.dashboard)
-        services.status |= {"guards": lambda: [*self.guard.status()], "served": self._served_rows}
+        services.status |= {
+            "guards": lambda: [*self.dashboard.status_rows()],
+            "served": self._served_rows,
+        }
         services.sections.append(self.dashboard)
         services.accounts.append(self.dashboard)
         services.sentences.append(self.dashboard.status_sentence)

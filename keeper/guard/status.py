@@ -115,7 +115,7 @@ class GuardRow(
     advice: str  # the venue's advice to the owner
     open: list[str]  # a description of each open rescue
     error: str  # why the account cannot be read now
-    protection: str  # the protection state, such as `protected`, `overdue` or `unknown`
+    protection: str  # the protection state, such as `protected`, `overdue` or `liquidated`
     reason: str  # why it has that state
     covered_fall_ppm: int  # the gradual price fall that it survives with the usable funds
     sudden_fall_ppm: int  # the price fall that it survives if there is no time to act

@@ -22,8 +22,10 @@ from keeper.common.formatting import (
     short,
     title,
     truncated_dollars,
+    utc_time,
 )
 from keeper.common.json_object import Json
+from keeper.common.reasons import in_words
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import PPM, USD, ChainId
 from keeper.guard.dashboard.alerts import AccountConditions
@@ -36,7 +38,7 @@ from keeper.guard.port import Phase, Reserve
 from keeper.guard.protection import ProtectionState, coverage_text, rise_of, rising_token
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
-from keeper.guard.status import FALLS_PPM, AccountStatus
+from keeper.guard.status import FALLS_PPM, AccountStatus, GuardRow
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.objects import (
     GuardFundsSection,
@@ -75,6 +77,7 @@ TOTAL_LABELS: dict[str, str] = {
     "withdraw": "Profit withdrawn",
 }
 MAX_SHOWN_RESCUES = 1_000
+LIQUIDATED, _UNCERTAIN = "liquidated", "may have been"
 LIQUIDATION_KEY = "liquidation "
 """The prefix of the keys of liquidations in the event log."""
 LIQUIDATION_SHOWN_S, MAX_LIQUIDATIONS = 86_400, 20
@@ -140,7 +143,7 @@ class GuardDashboard:
         self._phases, self._since_ms = phases, 0
         while guard.liquidations:
             liquidation = guard.liquidations[0]
-            certainty = "was" if liquidation.certain else "may have been"
+            certainty = "was" if liquidation.certain else _UNCERTAIN
             text = f"{_name(owners.get(liquidation.account))} {certainty} liquidated"
             event = DashboardEvent(
                 f"{LIQUIDATION_KEY}{liquidation.id} {liquidation.account.hex()}", Urgency.ACT, text,
@@ -229,7 +232,9 @@ class GuardDashboard:
         """Report the guarded accounts, their liquidations, and the guard's own gas and journal."""
         guard, address = self._guard, self._guard.venues.funding_address
         statuses = guard.statuses()
-        yield from self._accounts.step(self._clock.now(), statuses, address, live=guard.live)
+        # The alerts of a loan that a liquidation has ended are withdrawn, and not resolved.
+        left = [one for one in statuses if not (_is_repaid(one) and self._liquidation_of(one))]
+        yield from self._accounts.step(self._clock.now(), left, address, live=guard.live)
         yield from carry_conditions(guard)
         yield from self.intents.conditions() if self.intents else ()
         yield from self.published.conditions() if self.published else ()
@@ -252,6 +257,25 @@ class GuardDashboard:
                 cause = f"{event['text']}. {event['why']}".removesuffix(".")
                 step = Remedy("Check the account, and what the guard did:", "keeper guard history")
                 yield bad("liquidated", event["text"].split()[0], cause, step)
+
+    def _liquidation_of(self, status: AccountStatus) -> str:
+        """Return the clause that replaces "protected": for a day, and while no debt is left."""
+        if status.protection.state is not ProtectionState.PROTECTED:
+            return ""
+        account = "0x" + status.account.key.hex()
+        event = next((one for one in self._liquidations if one["account"] == account), None)
+        since_ms = self._clock.unix_ms() - LIQUIDATION_SHOWN_S * 1000
+        if event is None or not (event["at"] >= since_ms or _is_repaid(status)):
+            return ""
+        return f"{event['text']} on {utc_time(event['at'] // 1000)}; {status.protection.reason}"
+
+    def status_rows(self) -> list[Json[GuardRow]]:
+        """Return the guarded accounts for /status. Only the history knows their liquidations."""
+        rows = self._guard.status()
+        for row, status in zip(rows, self._guard.statuses(), strict=True):
+            if reason := self._liquidation_of(status):
+                row.update(protection=LIQUIDATED, reason=reason)
+        return rows
 
     def _gas_needs(self) -> list[GasNeed]:
         """Return the largest need of any account, on each chain where the guard may send."""
@@ -333,6 +357,7 @@ class GuardDashboard:
             status
             for status in self._guard.statuses()
             if status.protection.state is ProtectionState.PROTECTED
+            and not self._liquidation_of(status)
         ]
         if not protected:
             return ""
@@ -401,6 +426,12 @@ class GuardDashboard:
         price = state.liquidation_price if state else ""
         facts = [f"Liquidation price: {price}."] if price else []
         facts += [sentence(_limit_text(status))] if state else []
+        urgency, label = URGENCY[status.protection.state], status.protection.state.value
+        if liquidation := self._liquidation_of(status):
+            urgency, label = Urgency.SOON, "possibly " * (_UNCERTAIN in liquidation) + LIQUIDATED
+        elif urgency is Urgency.FINE and _is_repaid(status):
+            urgency, label = Urgency.INFO, "no debt"
+        reason = liquidation or in_words(status.protection.reason)
         return PositionRow(
             id=account,
             address="0x" + status.account.owner.hex(),
@@ -408,21 +439,19 @@ class GuardDashboard:
             where=state.place if state else status.venue_name,
             facts=" ".join(facts),
             summary=self._position_summary(status),
-            state=URGENCY[status.protection.state],
-            label=status.protection.state.value,
+            state=urgency,
+            label=label,
             health_ppm=_clamped_health(state.health_ppm) if state else None,
             floor_ppm=_clamped_health(decision.trigger_ppm if decision else PPM),
             target_ppm=_clamped_health(decision.target_ppm if decision else PPM),
             line=[point for _, point in samples] or [0],
             span=f"last {minutes} min",
-            falls=[_fall_scenario(status, fall) for fall in FALLS_PPM] if state else [],
+            falls=[_fall_scenario(status, fall) for fall in FALLS_PPM]
+            if state and not _is_repaid(status)
+            else [],
             last=last["text"] if last else None,
             last_at=last["at"] if last else None,
-            next=" ".join(
-                sentence(text)
-                for text in (status.protection.reason, state and state.advice)
-                if text
-            ),
+            next=" ".join(sentence(text) for text in (reason, state and state.advice) if text),
             legs=[
                 LegRow(
                     id=index,
@@ -454,6 +483,11 @@ def _rescues_paid(need: GasNeed) -> str:
     """Return for how many rescues a balance pays at a crash's fee."""
     rescues = need.balance // need.crash_wei
     return f"{min(rescues, MAX_SHOWN_RESCUES):,}" + "+" * (rescues > MAX_SHOWN_RESCUES)
+
+
+def _is_repaid(status: AccountStatus) -> bool:
+    state = status.planned.state if status.planned else None
+    return isinstance(state, Position) and state.is_repaid
 
 
 def _name(owner: bytes | None) -> str:

@@ -10,6 +10,7 @@ from keeper.guard.dashboard.sections import TOTAL_LABELS, can_sell_out, total_ki
 from keeper.guard.drafts import draft_of
 from keeper.guard.planner import Action, PlannedAccount
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.node.monitoring.alert_tracker import AlertResolved
 from tests.support.guard_memory_chains import GuardEnv
 from tests.unit.guard.planner.test_plan import DEBT, FLOOR, SELL, loan
 
@@ -45,3 +46,25 @@ async def test_a_sale_beyond_the_debt_is_announced_with_the_debt(autojump_clock)
         await env.guard.journal.save([sale.ended(RescueState.DONE, now_s, "")], now_s)
         await trio.sleep(10)
     assert env.messages[0][0].endswith("was rescued: $12,000.00 repaid by selling collateral")
+
+
+@pytest.mark.parametrize(("share_left", "next_day"), [(0, "liquidated"), (0.5, "protected")])
+async def test_a_liquidated_loan_is_not_shown_as_protected(autojump_clock, share_left, next_day):
+    async with GuardEnv(20_000 if share_left else 0).run() as env:
+        await trio.sleep(30)
+        account = env.accounts[0]
+        env.home.state["debt", account.owner] = int(12_000 * USD * share_left)
+        env.coins[account.owner] //= 2
+        env.liquidated.append(account.owner)
+        await trio.sleep(60)
+
+        def shown():
+            row = env.dashboard.row("0x" + account.key.hex())
+            assert (row["state"] == "fine") is (row["standing"] == "protected")
+            return {row["standing"], env.dashboard.status_rows()[0]["protection"]}
+
+        assert (shown(), env.dashboard.status_sentence()) == ({"liquidated"}, "")
+        ended = [change.text for change in env.changes if isinstance(change, AlertResolved)]
+        assert ended == ([] if share_left else ["No longer checked: An account is unprotected"])
+        env.dashboard_clock.start_s += 86_400
+        assert shown() == {next_day}
