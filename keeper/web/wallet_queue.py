@@ -39,19 +39,23 @@ class WalletStep:
     def __init__(self, check: Check) -> None:
         self._check, self.done, self.error, self.batch = check, False, "", ""
         self.answer: bytes | None = None
+        self.is_asked = False
+        """A wallet has the request, and may send it although a reloaded page gets no answer."""
         self._answered, self._answered_at = trio.Event(), -math.inf
 
     def json(self) -> dict[str, str]:
         """Return the progress for the page."""
         if self.batch and not self.done:
             return {"state": "pending", "error": self.error, "batch": self.batch}
+        if self.is_asked and not self.done:
+            return {"state": "asked", "error": self.error}
         state = "done" if self.done else "open" if self.answer is None else "pending"
         return {"state": state, "error": self.error}
 
     def note(self, answer: bytes | None, batch: str = "") -> None:
         """Record the wallet's answer, and have the request checked at once."""
         if not self.done:
-            self.answer, self.batch, self.error = answer, batch, ""
+            self.answer, self.batch, self.error, self.is_asked = answer, batch, "", False
             self._answered_at = trio.current_time()
             self._answered.set()
 

@@ -154,6 +154,31 @@ def test_batches_fall_back_to_single_transactions_and_send_nothing_twice(
     assert len(user.confirmed) == confirmations
 
 
+def test_a_reload_before_the_wallets_answer_does_not_ask_for_the_gas_again(browser, monkeypatch):
+    is_mined = False
+
+    async def check(_):
+        return is_mined
+
+    page = WalletPage("", "", [], [WalletRequest("Gas", PAYMENT.content, check)], ACCOUNT)
+    user, command = (
+        BrowserWallet(ACCOUNT, [8453], signer(KEY)),
+        partial(ask_in_browser, report=print),
+    )
+    with serving(monkeypatch, trio.run, command, page) as (url, result):
+        user.open(browser, url)
+        browser.click("#start")
+        while user.answer(browser, holds="eth_sendTransaction") is None:
+            assert not result.done()
+        user.open(browser, url)
+        user.answer_until(browser, "Waiting for")
+        assert "Ask again only if it has sent nothing" in browser.text("#requests")
+        is_mined = True
+        user.answer_until(browser, "Done.")
+        result.result()
+    assert user.confirmed == []
+
+
 def test_only_the_page_with_the_token_is_served(monkeypatch):
     page, answer = WalletPage("", "", [], [PAYMENT], ACCOUNT), {"index": 0, "answer": "ab" * 32}
     with serving(monkeypatch, trio.run, partial(ask_in_browser, report=print), page) as (
@@ -170,6 +195,8 @@ def test_only_the_page_with_the_token_is_served(monkeypatch):
             (400, url, "answer", answer | {"index": 1}, {}),
             (400, url, "answer", answer | {"answer": None}, {}),
             (400, url, "batch", {"indices": [-1], "id": "0x01"}, {}),
+            (400, url, "asking", {"indices": [1], "is_asked": True}, {}),
+            (403, stale, "verdict.json", None, {}),
             (400, url, "decide", {}, {}),
             (403, stale, "preview", {}, {}),
             (413, url, "answer", answer | {"answer": "ab" * 8_200}, {}),

@@ -290,11 +290,12 @@ the keeper's `http.port`; [Monitor a keeper](../how-to/monitor.md) says how to r
 | `/proof?id=`, `/proof?at=` | a list of proof files, each as a string, or status 404 |
 | `/overview` | the [dashboard's sections](#dashboard), by name |
 | `/verdict` | `VerdictSection`, which the dashboard and the live page show |
-| `/events` | the dashboard's sections as server-sent events, `beat` every 3 s, and `alive` between |
+| `/events` | the dashboard's sections as server-sent events, `beat` every 3 s, else `alive` |
 | `/positions?first=&count=&find=`, `?ids=` | `PositionPage`, with at most 50 rows |
 | `/history?before=&until=` | `HistorySection`, before an event's `id` or up to a time in ms |
 | `/network/state` | the [live page's sections](#live-page) by name, on a network keeper |
 | `/network/events` | a server-sent event every second, with those sections that have changed |
+| `/network/search?q=&before=` | `SearchResult`, or status 400 for a text that is no ID |
 | `/margins` | the file that `keeper trade solvency` reads, or status 404 |
 | `/metrics` | the [Prometheus metrics](metrics.md) |
 

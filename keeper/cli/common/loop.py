@@ -11,6 +11,7 @@ import trio
 from keeper.common.timing.background import background_tasks
 
 if TYPE_CHECKING:
+    from keeper.settings.config import Config
     from keeper.transactions.sessions.session import Session
 
 Arguments = TypeVarTuple("Arguments")
@@ -18,10 +19,11 @@ Arguments = TypeVarTuple("Arguments")
 
 @dataclass(slots=True)
 class RunningCommand:
-    """The nursery whose tasks end with a command, and the session on its home's chains."""
+    """The nursery whose tasks end with a command, and its home's session and settings."""
 
     nursery: trio.Nursery
     home_session: Session | None = None
+    home_settings: Config | None = None
 
 
 running_command = ContextVar[RunningCommand]("running_command")

@@ -41,6 +41,7 @@ def session_of(settings: config.Config) -> Session:
     command = running_command.get()
     if command.home_session is None:
         command.home_session = new_session(settings.endpoints, pending_transactions_of(settings))
+        command.home_settings = settings
     return command.home_session
 
 

@@ -20,7 +20,7 @@ from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json
 from keeper.cli.guard.options import parse_millionths
-from keeper.cli.guard.owner_wallet import hex_option
+from keeper.cli.guard.owner_wallet import hex_option, keeper_verdict
 from keeper.cli.guard.unwind_helper import deploy_unwind_helper
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
@@ -164,7 +164,7 @@ async def order(
         with guard.open_database() as store, guard.user_errors():
             ask = OwnerRequests(guard.session.chains(), store, account.owner)
             answers = await ask_in_browser(
-                signing_page(unwind_order, inputs, ask), port, print_progress
+                signing_page(unwind_order, inputs, ask), port, print_progress, keeper_verdict
             )
         signatures = answers[-1], b"" if inputs.is_contract else answers[0]
     else:

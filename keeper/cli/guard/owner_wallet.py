@@ -4,12 +4,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
+from keeper.cli.common.keeper_api import is_running
 from keeper.cli.common.loop import running_command
 from keeper.cli.common.onchain import print_progress, read_secret
 from keeper.cli.common.output import console, print_json
@@ -23,6 +24,7 @@ from keeper.guard.setup.signing.page_server import (
 from keeper.guard.setup.signing.wallet import Propose, WalletPage
 from keeper.settings.keys import address_of
 from keeper.transactions.sessions.session import Session
+from keeper.web.client import get_json
 
 PANEL = "The owner's wallet"
 DEFAULT_PORT = 9643
@@ -43,6 +45,17 @@ KeyFile = Annotated[
         rich_help_panel=PANEL,
     ),
 ]
+
+
+async def keeper_verdict() -> dict[str, Any]:
+    """Return the verdict of the keeper in the running command's home."""
+    settings = running_command.get().home_settings
+    verdict = settings and await get_json(settings.http.host, settings.http.port, "/verdict")
+    if settings and isinstance(verdict, dict) and is_running(settings.home):
+        return verdict
+    why = "Signed orders act only while a keeper runs: `keeper run` starts one."
+    silent = {"state": "unknown", "title": "No keeper answers here.", "why": why}
+    return {"ready": False, "alerts": [silent]}
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +130,11 @@ class OwnerWallet:
             ConfigError: the owner did not decide in time, or the port is taken.
         """
         server = PageServer(
-            self.port, running_command.get().nursery, print_progress, has_key=bool(self.secret)
+            self.port,
+            running_command.get().nursery,
+            print_progress,
+            has_key=bool(self.secret),
+            keeper=keeper_verdict,
         )
         self._decided_on.append(server)
         return await server.decide(propose)
@@ -139,7 +156,7 @@ class OwnerWallet:
             answer = partial(answer_with_key, session, self.secret) if self.secret else None
             await self._decided_on.pop().ask(page, answer)
         elif requests and self.port and not self.secret:
-            await ask_in_browser(page, self.port, print_progress)
+            await ask_in_browser(page, self.port, print_progress, keeper_verdict)
         elif self.secret:
             for request in requests:
                 await answer_with_key(session, self.secret, request)

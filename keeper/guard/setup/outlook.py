@@ -37,6 +37,7 @@ class Outlook:
         price, liquidation_price: today's, and that of a liquidation without the guard.
         acts_at, sells_at: the prices of the first rescue and of the first sale; None without one.
         guarded_price: that of a liquidation with the guard; None if there is none.
+        stops_at: that of its stop loss; None without one.
         first_amount: the µUSD of the first rescue, at its price.
         trigger_ppm, target_ppm, full_rescue, available, warnings: as in `AccountPlan`.
     """
@@ -55,6 +56,7 @@ class Outlook:
     full_rescue: int
     available: int
     warnings: tuple[str, ...] = ()
+    stops_at: Decimal | None = None
 
 
 def outlooks(
@@ -86,13 +88,14 @@ def outlook_of(account: PlannedAccount, decision: AccountPlan) -> Outlook:
 
     first = next(iter(ahead.rescues), None)
     sale = next((one for one in ahead.rescues if one.source.method is RescueMethod.UNWIND), None)
+    stop_ppm = min(max((source.stop_ppm for source in account.sources), default=0), PPM)
     return Outlook(
         token.symbol, against.symbol if against else "USD", shock.rises, price,
         price_at(shock.exposure.left_at(PPM)), price_at(first.left_ppm) if first else None,
         price_at(sale.left_ppm) if sale else None,
         price_at(ahead.left_ppm) if ahead.left_ppm else None, first.amount if first else 0,
         decision.trigger_ppm, decision.target_ppm, decision.full_rescue, decision.available,
-        decision.warnings,
+        decision.warnings, price_at(stop_ppm) if stop_ppm else None,
     )  # fmt: skip
 
 

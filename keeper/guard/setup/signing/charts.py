@@ -24,6 +24,9 @@ def chart(outlook: Outlook) -> dict[str, Any]:
         events.append(("acts", "Guard acts", outlook.acts_at))
     if outlook.sells_at is not None:
         events.append(("sells", "Guard sells", outlook.sells_at))
+    shown = {price_text(outlook, price) for kind, _, price in events if price and kind == "sells"}
+    if outlook.stops_at is not None and price_text(outlook, outlook.stops_at) not in shown:
+        events.append(("stops", "Stop loss sells", outlook.stops_at))
     events.append(("unguarded", "Liquidated without guard", outlook.liquidation_price))
     if outlook.acts_at is not None:
         events.append(("guarded", "Liquidated with guard", outlook.guarded_price))

@@ -36,6 +36,8 @@ LAST_VIEW_S = 2.0
 """How long the command waits for the page to show that everything is done."""
 _WARNING_S = 60.0
 """The shortest time between two warnings of failed checks."""
+KeeperVerdict = Callable[[], Awaitable[dict[str, Any]]]
+"""Returns the `ready` and the `alerts` of the keeper for which a page asks."""
 _SCRIPTS = ("main", "command", "choices", "provider")
 
 
@@ -84,7 +86,9 @@ async def send_in_browser(
     return (await ask_in_browser(page, port, report))[0]
 
 
-async def ask_in_browser(page: WalletPage, port: int, report: Callable[[str], None]) -> list[bytes]:
+async def ask_in_browser(
+    page: WalletPage, port: int, report: Callable[[str], None], keeper: KeeperVerdict | None = None
+) -> list[bytes]:
     """Serve a page until all its requests are done, and return the wallet's answers.
 
     An answer is empty if the request was fulfilled elsewhere.
@@ -93,7 +97,7 @@ async def ask_in_browser(page: WalletPage, port: int, report: Callable[[str], No
         ConfigError: nothing happened for `TIMEOUT_S`, or the port is taken.
     """
     async with background_tasks() as nursery:
-        return await PageServer(port, nursery, report).ask(page)
+        return await PageServer(port, nursery, report, keeper=keeper).ask(page)
 
 
 class _Batch(msgspec.Struct):
@@ -101,6 +105,13 @@ class _Batch(msgspec.Struct):
 
     indices: list[int]
     id: str
+
+
+class _Asking(msgspec.Struct):
+    """The transactions that the page passes to a wallet now, or that the wallet has refused."""
+
+    indices: list[int]
+    is_asked: bool
 
 
 class PageServer:
@@ -111,6 +122,7 @@ class PageServer:
         nursery: runs the server from the first call until `ask` ends.
         report: tells the user the address of the page.
         has_key: the command answers the requests itself, so the browser needs no wallet.
+        keeper: asks the keeper that executes the orders, if the page has any.
     """
 
     def __init__(
@@ -120,8 +132,9 @@ class PageServer:
         report: Callable[[str], None],
         *,
         has_key: bool = False,
+        keeper: KeeperVerdict | None = None,
     ) -> None:
-        self._report = report
+        self._report, self._keeper = report, keeper
         self._warnings = Schedule()
         self._port, self._nursery, self._has_key = port, nursery, has_key
         self._token, self._stage = PageToken(), ""
@@ -210,6 +223,7 @@ class PageServer:
             "/common.js": static_file_route("common.js", "text/javascript"),
             "/page.json": partial(self._respond, lambda _: self._content()),
             "/progress.json": partial(self._respond, lambda _: self._progress()),
+            "/verdict.json": lambda query: self._token.respond_later(self._verdict, query, b""),
         }
         for name in _SCRIPTS:
             routes[f"/{name}.js"] = static_file_route(f"wallet/{name}.js", "text/javascript")
@@ -217,6 +231,7 @@ class PageServer:
             "/preview": self._preview,
             "/decide": self._accept,
             "/answer": self._answer,
+            "/asking": self._asking,
             "/batch": self._batch,
             "/close": lambda _: self._shown.set(),
         }
@@ -241,6 +256,9 @@ class PageServer:
             "requests": [request.json() for request in page.requests],
             "batches": safe_batches(page),
         }
+
+    async def _verdict(self, _: bytes) -> dict[str, Any]:
+        return await self._keeper() if self._keeper else {"ready": True, "alerts": []}
 
     def _progress(self) -> list[dict[str, str]]:
         return [step.json() for step in self._steps]
@@ -269,10 +287,23 @@ class PageServer:
         step.note(answer)
         return self._progress()
 
+    def _asking(self, body: bytes) -> list[dict[str, str]]:
+        asking = msgspec.json.decode(body, type=_Asking)
+        for step in self._steps_at(asking.indices):
+            if asking.is_asked and step.answer is None and not step.batch:
+                step.note(None)
+                step.is_asked = True
+            elif not asking.is_asked:
+                step.is_asked = False
+        return self._progress()
+
     def _batch(self, body: bytes) -> list[dict[str, str]]:
         batch = msgspec.json.decode(body, type=_Batch)
-        if not all(0 <= index < len(self._steps) for index in batch.indices):
-            raise ValueError("the batch names an unknown request")
-        for index in batch.indices:
-            self._steps[index].note(None, batch.id)
+        for step in self._steps_at(batch.indices):
+            step.note(None, batch.id)
         return self._progress()
+
+    def _steps_at(self, indices: list[int]) -> list[WalletStep]:
+        if not all(0 <= index < len(self._steps) for index in indices):
+            raise ValueError("the page names an unknown request")
+        return [self._steps[index] for index in indices]

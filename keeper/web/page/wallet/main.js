@@ -1,13 +1,14 @@
 // Lets the owner decide, and then passes the command's requests to the wallet and its answers back.
 // The command keeps the choices and all progress, and checks every answer, so a reload loses
 // nothing.
-import { $, copy, html } from "../common.js";
+import { $, copy, html, showAlerts, vouch } from "../common.js";
 import { buildForm, readChoices, showForm, showWarnings } from "./choices.js";
 import { command, pause, say } from "./command.js";
 import * as wallet from "./provider.js";
 
 const STATES = {
   open: ["unknown", "Not done yet"],
+  asked: ["soon", "Your wallet was asked. Ask again only if it has sent nothing."],
   pending: ["soon", "Waiting for the chain"],
   done: ["fine", "Done"],
 };
@@ -127,6 +128,8 @@ async function follow() {
   while (!ended) await pause().then(() => refresh());
 }
 
+const isAwaited = (state) => state === "asked" || state === "pending";
+
 function showProgress(latest) {
   progress = latest;
   progress.forEach(({ state, error }, index) => {
@@ -134,7 +137,7 @@ function showProgress(latest) {
     const [icon, label] = STATES[state];
     item.dataset.state = error ? "act" : icon;
     $(".status", item).textContent = error || label;
-    $("button", item).hidden = state !== "pending" || page.has_key;
+    $("button", item).hidden = !isAwaited(state) || page.has_key;
   });
   if (progress.some(({ state }) => state !== "done")) return;
   end("Done. You can close this page. The terminal shows the result.");
@@ -172,13 +175,26 @@ async function ask(indices) {
   const [request] = requests;
   say("Continue in your wallet.");
   const { from, isOwner } = await wallet.connect(request, page.account);
+  /** The command notes the transactions first, so that a reloaded page does not ask again. */
+  const asking = async (asked, send) => {
+    const note = (is_asked) =>
+      request.transaction && refresh("asking", { indices: asked, is_asked });
+    await note(true);
+    let answer = null;
+    try {
+      answer = await send();
+      return answer;
+    } finally {
+      if (answer === null) await note(false);
+    }
+  };
   if (isOwner && requests.length > 1) {
     say(`Confirm in your wallet: ${requests.length} steps on ${request.chain_name}.`);
-    const id = await wallet.sendBatch(from, requests);
+    const id = await asking(indices, () => wallet.sendBatch(from, requests));
     if (id !== null) return report("batch", { indices, id }, "The batch was sent. ");
   }
   say(`Confirm in your wallet: ${request.text}`);
-  const answer = await wallet.send(from, request);
+  const answer = await asking([indices[0]], () => wallet.send(from, request));
   return report(
     "answer",
     { index: indices[0], answer },
@@ -212,7 +228,8 @@ async function askAll() {
   for (const [index, { chain }] of page.requests.entries()) {
     if (progress[index].state === "open" && !asked.has(index)) await ask(batchFrom(index));
     for (const [other, { batch }] of progress.entries()) if (batch) asked.add(other);
-    while (progress[index].state === "pending" && !ended) {
+    while (isAwaited(progress[index].state) && !ended) {
+      if (progress[index].state === "asked") say("Waiting for your wallet’s earlier request.");
       if (progress[index].batch) await settle(progress[index].batch, chain);
       if (page.queued) break; // a Safe's other owners may confirm much later
       await pause();
@@ -256,7 +273,19 @@ async function start() {
   enableButton();
 }
 
+/** Show the keeper's state for as long as the command serves this page. */
+async function followKeeper() {
+  while (!ended) {
+    const { ready, alerts = [] } = await command("verdict.json").catch(() => ({ ready: false }));
+    if (ended) return;
+    vouch(Boolean(ready));
+    showAlerts($(".alerts"), alerts);
+    await pause().then(pause);
+  }
+}
+
 async function main() {
+  followKeeper();
   const first = await command("page.json");
   if (first.form) buildForm(first.form, onChange);
   else $("#terms").open = true;

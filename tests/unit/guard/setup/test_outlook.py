@@ -53,3 +53,11 @@ def test_the_chart_is_green_only_for_a_stop_loss_that_the_keeper_counts_on(stop,
     plan = Owner().plan(stop_loss=Decimal(stop))
     (card,) = form_of(plan, plan, None)["loans"]
     assert (card["state"], card["stop"]["range"]["min"]) == (state, "1465")
+
+
+@pytest.mark.parametrize("stop", [1_450, 1_460, 1_465, 1_700])
+def test_the_chart_shows_every_accepted_stop_loss_once(stop):
+    plan = Owner().plan(stop_loss=Decimal(stop))
+    (card,) = form_of(plan, plan, None)["loans"]
+    sales = [mark for mark in card["chart"]["marks"] if mark["kind"] in ("sells", "stops")]
+    assert [mark["price"] for mark in sales] == [f"${stop:,}"]
