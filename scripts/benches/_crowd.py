@@ -24,8 +24,8 @@ from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MissingInputs, derive
 from policies import api
 from policies.liquidation import Liquidation
-from tests.support import clearing_model as model
-from tests.support.clearing_model import BTC, E8, ETH, USD, WETH, A, B, fields, trader
+from tests.support.models import clearing as model
+from tests.support.models.clearing import BTC, E8, ETH, USD, WETH, A, B, fields, trader
 
 GAS = tuple(api.Gas(chain, 10**7, 2_000 * E8) for chain in (A, B))
 BOND = 10**23

@@ -8,15 +8,15 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import product
 
-from tests.support.campaign_equal_lenders import EqualLendersRun
-from tests.support.campaign_open_gains import OpenGainRun
-from tests.support.campaign_paths import CRASH_DAYS, crash_day
-from tests.support.campaign_powerful import POWER_PROPERTIES, POWERFUL_RUNS
-from tests.support.campaign_reports import RACE_PROPERTIES, RaceRun
-from tests.support.campaign_shortfalls import SHORTFALL_PROPERTIES, LostAdvanceRun, UncoveredPoolRun
-from tests.support.campaign_small_lenders import SmallLendersRun
-from tests.support.campaign_solvency import SolvencyRun
-from tests.support.campaign_waiting import WaitingRun
+from tests.support.campaign.equal_lenders import EqualLendersRun
+from tests.support.campaign.open_gains import OpenGainRun
+from tests.support.campaign.paths import CRASH_DAYS, crash_day
+from tests.support.campaign.powerful import POWER_PROPERTIES, POWERFUL_RUNS
+from tests.support.campaign.reports import RACE_PROPERTIES, RaceRun
+from tests.support.campaign.shortfalls import SHORTFALL_PROPERTIES, LostAdvanceRun, UncoveredPoolRun
+from tests.support.campaign.small_lenders import SmallLendersRun
+from tests.support.campaign.solvency import SolvencyRun
+from tests.support.campaign.waiting import WaitingRun
 from tests.support.figures import at_most, figure
 
 SEEDS = 48

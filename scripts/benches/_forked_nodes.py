@@ -23,8 +23,8 @@ import trio
 from keeper.common.formulas.quantile import quantile
 from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork
-from tests.support.p2p_port_contract import id_of, seed_of
-from tests.support.p2p_ports import free_ports
+from tests.support.peers.port_contract import id_of, seed_of
+from tests.support.peers.ports import free_ports
 
 LINKED_S = 60.0
 """The timeout for forming a full mesh on a loaded machine; measuring starts afterwards."""

@@ -23,9 +23,9 @@ import trio
 from p2p.identity import peer_id_text
 from p2p.port import Topic
 from scripts.benches import _forked_nodes
-from tests.support import p2p_go
 from tests.support.figures import at_most, figure
-from tests.support.p2p_ports import free_ports
+from tests.support.peers import go as p2p_go
+from tests.support.peers.ports import free_ports
 
 RATES = {4: 50.0, 16: 2.5}
 """The messages that each node publishes in a second, by the number of nodes."""
@@ -48,7 +48,7 @@ def _resident_mb(pid: int) -> float:
 
 
 async def publish(node: _forked_nodes.Node) -> Result:
-    """Do one node's part; `measure` in tests/support/p2p_go/gossip.go does the same."""
+    """Do one node's part; `measure` in tests/support/peers/go/gossip.go does the same."""
     delays: list[float] = []
     rate = RATES[node.size]
     copies = 0

@@ -2,7 +2,7 @@
 
 import sys
 
-from tests.support.campaign_feeds import FeedRun
+from tests.support.campaign.feeds import FeedRun
 from tests.support.figures import at_least, at_most
 
 SEEDS = 48

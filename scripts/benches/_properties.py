@@ -16,22 +16,20 @@ from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil
 from keeper.snapshot.archive import Archive
-from tests.support import (
-    abandoned_accounts,
-    property_auctions,
-    property_creation,
-    property_floods,
-    property_health,
-)
 from tests.support.anvil import chain_of
+from tests.support.campaign import abandoned_accounts
 from tests.support.figures import at_least, at_most, figure
+from tests.support.general_properties import auctions as property_auctions
+from tests.support.general_properties import creation as property_creation
+from tests.support.general_properties import floods as property_floods
+from tests.support.general_properties import health as property_health
 
 RECORDS = 20_000
 REMEASURED = 5
 _START = """
 import pathlib, sys, time
 import keeper.network.node
-from tests.support.property_floods import kept_snapshots, start
+from tests.support.general_properties.floods import kept_snapshots, start
 env = start(pathlib.Path(sys.argv[1]))
 cpu_s = time.process_time()
 if sys.argv[2] == "True":

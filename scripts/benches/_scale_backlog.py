@@ -6,9 +6,9 @@ simulated time.
 
 from statistics import median
 
-from tests.support.clearing_model import USD, A, B, trader
 from tests.support.figures import at_least, at_most, figure
-from tests.support.slow_finality import SlowNetwork, main_parameters, planned_parameters
+from tests.support.models.clearing import USD, A, B, trader
+from tests.support.models.slow_finality import SlowNetwork, main_parameters, planned_parameters
 
 FINAL_S = 960
 PLANNED_RATE = 30

@@ -12,8 +12,8 @@ from statistics import median
 
 from keeper.common.hashing import keccak
 from scripts.benches._crowd import Crowd
-from tests.support.clearing_model import USD, A, trader
 from tests.support.figures import at_most, figure
+from tests.support.models.clearing import USD, A, trader
 
 ACCOUNTS = 20_000
 SAMPLES = {"quiet": 9, "deposit": 1, "new_account": 5, "trade": 1, "price": 5, "liquidating": 5}

@@ -13,8 +13,8 @@ from contextlib import closing
 
 from p2p.frost.suite import TAPROOT_SUITE
 from tests.support.figures import figure
-from tests.support.frost import deal
-from tests.support.frost_rust import Members, OwnMembers, RustMembers, name
+from tests.support.signing.keys import deal
+from tests.support.signing.rust import Members, OwnMembers, RustMembers, name
 
 SIZES = (3, 4), (11, 16), (21, 31)
 ROUNDS = 15

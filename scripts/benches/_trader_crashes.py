@@ -20,10 +20,10 @@ from keeper.network.deploy.creation import FEE_PPM, ORDER_DELAY_S
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.snapshot.clearing.leverage import EXAMPLE_USD, max_leverage_ppm
 from keeper.snapshot.decision_fields import AwardFields, fields_of
-from tests.support.campaign_economy import DEPLOYED, HUB, LARGE, SLOW_S, Economy
+from tests.support.campaign.economy import DEPLOYED, HUB, LARGE, SLOW_S, Economy
 from tests.support.contracts import E8, USD
 from tests.support.finality_steps import ETHEREUM_STEPS
-from tests.support.slow_finality import main_parameters
+from tests.support.models.slow_finality import main_parameters
 
 REPORT_S, LIQUIDATION_S = 12, 21
 """The time until members report an event, and from a price to its liquidations. The part `waits`

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 
 from scripts.benches import _economy, _one_feed, _properties
 from scripts.benches._resumable_lives import outcomes_of, parser_of
-from tests.support.campaign import Campaign
-from tests.support.campaign_invariants import Violation
-from tests.support.campaign_key_thief import KINDS
+from tests.support.campaign.invariants import Violation
+from tests.support.campaign.key_thief import KINDS
+from tests.support.campaign.moves import Campaign
 from tests.support.figures import at_least, figure
 
 SEEDS, MOVES_PER_SEED = 400, 500

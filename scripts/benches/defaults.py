@@ -23,7 +23,7 @@ from tests.support.faults.defaults.set_ups import SET_UPS
 from tests.support.faults.defaults.user import LEVELS, Options, Result, SetUp, Step
 from tests.support.faults.runner import Runner, built
 from tests.support.figures import at_most, figure
-from tests.support.reference_pages import below
+from tests.support.generated.reference_pages import below
 
 MAX_GAP = 0.0025
 """The share of the loan that the defaults may lose beyond the best options."""

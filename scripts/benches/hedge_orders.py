@@ -1,7 +1,7 @@
 """The guard's orders in the lives of an owner who moves, withdraws, adds and rebuilds legs.
 
-`tests/support/owner_lives.py` describes a life and its judge. The baseline is a guard without a
-grace period, on the first tenth of the lives.
+`tests/support/guard/owner_lives.py` describes a life and its judge. The baseline is a guard without
+a grace period, on the first tenth of the lives.
 
 A closing has $100,000 in each leg and the default cost limit. Each venue's slippage changes at
 random times, also between a reading and an order. Its cost is read from the venues' ledgers.
@@ -24,11 +24,11 @@ from keeper.guard.margin.closing import default_limit
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from tests.support.cached_packages import CCXT, installed
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.hyperliquid import now
 from tests.support.figures import at_least, at_most, figure
-from tests.support.guard_pairs import SHORT, PairEnv
-from tests.support.hyperliquid import now
-from tests.support.owner_lives import GRACE_S, Life, Verdict
-from tests.support.stand_in_binance import StandInBinance
+from tests.support.guard.owner_lives import GRACE_S, Life, Verdict
+from tests.support.guard.pairs import SHORT, PairEnv
 
 LIVES, SLICE, ESTIMATE = 200, 10_000 * USD, 300 * USD
 SLIPPAGES = "0.0002", "0.0002", "0.001", "0.005", "0.018"

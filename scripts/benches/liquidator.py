@@ -31,8 +31,7 @@ from keeper.venues.aave_v3 import calls
 from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC
 from keeper.venues.port import outputs
 from tests.support.figures import at_least, at_most, figure
-from tests.support.lending import E8, ETHER, USD, Lending
-from tests.support.liquidator_market import (
+from tests.support.liquidator.market import (
     CHAIN,
     FALLS,
     ONE_WAY_S,
@@ -47,8 +46,9 @@ from tests.support.liquidator_market import (
     morpho_loans,
     new_account,
 )
-from tests.support.new_liquidator import PASSWORD
-from tests.support.private_relay import PrivateRelay
+from tests.support.liquidator.new_user import PASSWORD
+from tests.support.liquidator.private_relay import PrivateRelay
+from tests.support.protocols.lending import E8, ETHER, USD, Lending
 
 BLOCK_S = 0.2
 WINDOW_S = 60

@@ -20,8 +20,8 @@ from keeper.route.pools import ConstantProduct, Problem
 from keeper.route.solve import solve
 from scripts.benches._gossip_peer import gossip
 from scripts.benches._signing_peer import signing
-from tests.support.built_peer import MissingTool
 from tests.support.figures import at_least, at_most, figure
+from tests.support.peers.built_peer import MissingTool
 
 POOLS, TOKENS = 4_000, 120
 

@@ -1,7 +1,7 @@
 """Measure `--via best`: the route and cost of 18 transfers, and times at 16 minutes to finality.
 
 `--part costs` sends each transfer over every route on local chains with published fees
-(tests/support/bridged_chains.py), and reads the costs from balances and receipts. The CCTP
+(tests/support/bridges/chains.py), and reads the costs from balances and receipts. The CCTP
 stand-in uses far less gas than Circle's contracts, so its calls count with Circle's figures.
 The fees are 1 basis point plus a fill's gas for Across, and 1 to 1.3 for fast CCTP. 150,000 gas
 cost $0.02 on a rollup and $0.50 on Ethereum.
@@ -20,7 +20,7 @@ from typing import NamedTuple
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import ChainId
 from keeper.trader import Client, RefusedError, TraderIntent
-from tests.support.bridged_chains import (
+from tests.support.bridges.chains import (
     ETHER_UUSD,
     ETHEREUM,
     GAS_WEI,

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
+from tests.support.campaign.order_strategies import Floats, Search, Situation
 from tests.support.figures import at_most, figure
-from tests.support.order_strategies import Floats, Search, Situation
 from tests.support.shared_data import ROOT
 
 CRASH_DAYS = "*_ETH_USD_????-??-??.jsonl.xz"

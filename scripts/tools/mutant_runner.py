@@ -113,9 +113,9 @@ def statements(path: str) -> dict[int, Statement]:
 def test_files(folders: Iterable[str]) -> list[str]:
     """Return the fast test files that import one of the packages, directly or through support."""
     names = "|".join(re.escape(module_of(folder)) for folder in folders)
-    for path in Path("tests/support").glob("*.py"):
+    for path in sorted(Path("tests/support").rglob("*.py")):
         if re.search(names, path.read_text()):
-            names += rf"|tests\.support(\.| import .*\b){path.stem}\b"
+            names += rf"|{'.'.join(path.parent.parts)}(\.| import .*\b){path.stem}\b"
     paths = (path for name in FAST for path in Path("tests", name).rglob("test_*.py"))
     judges = (path for path in paths if not PINNED.search(path.name))
     return sorted(str(path) for path in judges if re.search(names, path.read_text()))

@@ -26,6 +26,7 @@ from keeper.snapshot.derive import genesis
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
+from tests.support.consensus.memory_log import MemoryLog
 from tests.support.contracts import (
     EPOCH,
     NETWORK,
@@ -37,8 +38,7 @@ from tests.support.contracts import (
     make_seal,
     vote_digest,
 )
-from tests.support.memory_log import MemoryLog
-from tests.support.snapshots import FIRST_SPEC, setting
+from tests.support.models.snapshots import FIRST_SPEC, setting
 
 VIEW = 5
 

@@ -42,7 +42,6 @@ from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.transactions.calls import contract_address
-from tests.support.clearing_model import CREDIT_LIFE_S
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -63,6 +62,7 @@ from tests.support.contracts import (
     trade,
     voted,
 )
+from tests.support.models.clearing import CREDIT_LIFE_S
 from tests.support.released_contracts import creation_data, released_abi
 
 USDC = symbol("USDC")

@@ -8,7 +8,6 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
 from tests.contracts.test_clearing_contracts import Net, fund
-from tests.support.clearing_model import CREDIT_LIFE_S
 from tests.support.contracts import (
     E8,
     HAND_OVER,
@@ -19,6 +18,7 @@ from tests.support.contracts import (
     set_price,
     trade,
 )
+from tests.support.models.clearing import CREDIT_LIFE_S
 
 BIG, EXIT_DELAY = 100_000 * USD, 200
 

@@ -24,8 +24,8 @@ from tests.support.contracts import (
     members,
     voted,
 )
-from tests.support.frost import deal, seeded
 from tests.support.shared_data import shared_path
+from tests.support.signing.keys import deal, seeded
 
 N = SECP256K1_GROUP.order
 P = SECP256K1_GROUP.field

@@ -5,7 +5,7 @@ from p2p.consensus.signing import EcdsaSigner, VoteSigner
 from p2p.consensus.voting import finality_arguments, slash_arguments
 from p2p.types import Committee, Kind, Member
 from tests.simulation.byzantine.equivocator import Equivocator
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
 from tests.support.contracts import EPOCH, ETHER, NETWORK, ContractEnv
 
 SIZE, BYZANTINE = 4, 1

@@ -42,7 +42,7 @@ from tests.support.contracts import (
     set_price,
     trade,
 )
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 
 HOSTILE = Path(__file__).parent / "hostile"
 LATER = PrivateKey(keccak(b"second group"))

@@ -25,7 +25,7 @@ from tests.support.contracts import (
     account_id,
     fund,
 )
-from tests.support.token_bucket import NotTaken, TokenBucket
+from tests.support.models.token_bucket import NotTaken, TokenBucket
 
 HOSTILE = Path(__file__).parent / "hostile"
 CAPACITY, RATE = 50_000 * USD, 10 * USD

@@ -19,7 +19,7 @@ from keeper.snapshot import breaker_levels
 from keeper.snapshot.committee import governance
 from tests.support.breaker_votes import govern
 from tests.support.contracts import ContractEnv, Receipt, keep_root
-from tests.support.token_bucket import NotTaken, TokenBucket
+from tests.support.models.token_bucket import NotTaken, TokenBucket
 
 SIX_HOURS, WEEK = 6 * 3_600, 7 * 86_400
 STEP, DELAY, EXPIRY = 100_000, 3_600, 7_200

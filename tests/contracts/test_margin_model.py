@@ -10,9 +10,9 @@ from keeper.margin import positions
 from keeper.margin.batch import evaluate_book
 from keeper.margin.engine import Engine, Row
 from keeper.margin.marks import Marks
-from tests.support import margin_books as support
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.margin_books import rows
+from tests.support.models import margin_books as support
+from tests.support.models.margin_books import rows
 
 __all__ = ["anvil_binary"]
 boa = pytest.importorskip("boa", reason="titanoboa is not installed")

@@ -19,7 +19,6 @@ from keeper.guard.unwind.order import permit_call, unwind_call
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import FeeSchedule, dependent_gas
 from keeper.venues.loans import repay_helper
-from tests.support.across_contracts import spoke
 from tests.support.amsterdam import (
     Machine,
     Transaction,
@@ -29,9 +28,10 @@ from tests.support.amsterdam import (
     replay_on,
     under_both,
 )
-from tests.support.guard_chains import order_of, signed_by
-from tests.support.lending import ETHER, USD, lending
-from tests.support.unwinds import GUARD, OWNER, v2_order
+from tests.support.bridges.across import spoke
+from tests.support.guard.chains import order_of, signed_by
+from tests.support.guard.unwinds import GUARD, OWNER, v2_order
+from tests.support.protocols.lending import ETHER, USD, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 CCTP_BURN, CCTP_DELIVERY = 169_914, 237_401

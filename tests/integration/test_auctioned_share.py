@@ -12,9 +12,9 @@ from keeper.node.doctor.finding import Grade
 from keeper.settings import config
 from keeper.transactions.sessions.session import open_session
 from tests.support.anvil import anvil_binary
-from tests.support.lending import ETHER, USD
-from tests.support.new_liquidator import PASSWORD, PLACE, newcomer
-from tests.support.price_oracles import feed_proxy, svr_feed
+from tests.support.liquidator.new_user import PASSWORD, PLACE, newcomer
+from tests.support.protocols.lending import ETHER, USD
+from tests.support.protocols.price_oracles import feed_proxy, svr_feed
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

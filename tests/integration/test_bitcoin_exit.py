@@ -13,9 +13,9 @@ from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import vault_address
 from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
-from tests.support.bitcoin_vault import require_litecoind
-from tests.support.frost import deal
+from tests.support.bitcoin.vault import require_litecoind
 from tests.support.shared_data import ROOT
+from tests.support.signing.keys import deal
 
 NETWORK = NETWORKS["litecoin-regtest"]
 DAY = 86_400

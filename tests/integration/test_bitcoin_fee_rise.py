@@ -7,10 +7,10 @@ from keeper.chain.bitcoin.encoding import Reader, address, locking_script
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import read_transaction
 from keeper.devnet.nodes.litecoind import run_litecoind
-from tests.support.bitcoin_fee_rise import BUSY_RATE, calm_ledger, offers
-from tests.support.bitcoin_model import COIN
-from tests.support.bitcoin_vault import require_litecoind, signed
-from tests.support.frost import deal
+from tests.support.bitcoin.fee_rise import BUSY_RATE, calm_ledger, offers
+from tests.support.bitcoin.model import COIN
+from tests.support.bitcoin.vault import require_litecoind, signed
+from tests.support.signing.keys import deal
 
 LEDGER = "litecoin-regtest"
 FLAGS = ("-mempoolreplacement=1", f"-blockmintxfee={BUSY_RATE / COIN:.8f}", "-paytxfee=0.001")

@@ -18,8 +18,8 @@ from keeper.common.storage.store import Store
 from keeper.contracts.records import vault
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
-from tests.support.bitcoin_vault import COINS, LTC, Hub, chain_of, require_litecoind, signed
-from tests.support.frost import deal
+from tests.support.bitcoin.vault import COINS, LTC, Hub, chain_of, require_litecoind, signed
+from tests.support.signing.keys import deal
 
 NETWORK = NETWORKS["litecoin-regtest"]
 RESERVE = (INPUT_VSIZE + SPEND_VSIZE) * NETWORK.stress_rate

@@ -28,7 +28,7 @@ from keeper.common.crypto.ecdsa import sign
 from keeper.common.hashing import keccak, type_hash
 from keeper.settings.keys import address_of
 from tests.support.anvil import anvil_binary
-from tests.support.ccip_contracts import AWAY, KEYS, TAG, End, joined
+from tests.support.bridges.ccip_contracts import AWAY, KEYS, TAG, End, joined
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -23,8 +23,7 @@ from keeper.route.graph import Graph, Lane, Place
 from keeper.route.quote import Quote, RouteRequest, quote
 from keeper.settings.parameters import BridgeClass
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_home import write_home
-from tests.support.ccip_contracts import (
+from tests.support.bridges.ccip_contracts import (
     AWAY,
     COMMITTEE,
     DECIMALS,
@@ -38,7 +37,8 @@ from tests.support.ccip_contracts import (
     section,
     selector,
 )
-from tests.support.policy_contracts import Contract
+from tests.support.bridges.home import write_home
+from tests.support.policies.contracts import Contract
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

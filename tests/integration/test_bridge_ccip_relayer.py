@@ -22,9 +22,7 @@ from keeper.transactions.request import TransactionRequest
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Ignore
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_node import composed
-from tests.support.bridge_relayers import running
-from tests.support.ccip_contracts import (
+from tests.support.bridges.ccip_contracts import (
     AWAY,
     DECIMALS,
     HOME,
@@ -33,7 +31,9 @@ from tests.support.ccip_contracts import (
     pooled,
     section,
 )
-from tests.support.hyperlane_contracts import Site
+from tests.support.bridges.hyperlane import Site
+from tests.support.bridges.node import composed
+from tests.support.bridges.relayers import running
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -18,8 +18,7 @@ from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.route.congestion import LaneHistory, ObservedDelivery
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_relayers import running
-from tests.support.hyperlane_contracts import (
+from tests.support.bridges.hyperlane import (
     CHAINS,
     KEYS,
     THRESHOLD,
@@ -29,6 +28,7 @@ from tests.support.hyperlane_contracts import (
     Site,
     bridged,
 )
+from tests.support.bridges.relayers import running
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

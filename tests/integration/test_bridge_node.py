@@ -18,9 +18,9 @@ from keeper.common.reasons import Reason
 from keeper.route.files import parse_graph
 from p2p.scoring import ACCEPT, Ignore, Reject
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_node import home_of, keeper, relayers_of
-from tests.support.hyperlane_contracts import CHAINS, KEYS, VERIFIER, bridged
-from tests.support.p2p_ports import free_ports
+from tests.support.bridges.hyperlane import CHAINS, KEYS, VERIFIER, bridged
+from tests.support.bridges.node import home_of, keeper, relayers_of
+from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.libp2p]

@@ -7,7 +7,7 @@ import pytest
 from keeper.common.units import ChainId
 from keeper.contracts import artifact
 from tests.support.anvil import chain_of
-from tests.support.property_creation import Change, changes, outcome
+from tests.support.general_properties.creation import Change, changes, outcome
 
 pytestmark = pytest.mark.anvil
 

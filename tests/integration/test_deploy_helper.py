@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.settings import home
-from tests.support.lending import ETHER, lending
+from tests.support.protocols.lending import ETHER, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 

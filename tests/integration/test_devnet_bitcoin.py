@@ -7,7 +7,7 @@ import pytest
 from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
 from tests.integration import test_devnet_scenarios as scenarios
-from tests.support.bitcoin_vault import require_litecoind
+from tests.support.bitcoin.vault import require_litecoind
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 

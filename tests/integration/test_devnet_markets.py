@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.errors import LocalError
 from tests.support.anvil import anvil_binary
-from tests.support.lending import ETHER, USD, lending
+from tests.support.protocols.lending import ETHER, USD, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -24,7 +24,7 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.p2p_ports import free_ports
+from tests.support.peers.ports import free_ports
 
 __all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil

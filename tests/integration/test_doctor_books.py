@@ -21,7 +21,7 @@ from keeper.devnet.services.book_server import books_settings, serve_books
 from keeper.settings import config
 from keeper.settings.template import section_text
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.snapshots import SPEC
+from tests.support.models.snapshots import SPEC
 
 __all__ = ["anvil_binary"]
 HUB, VENUE = ChainId(31_581), ChainId(31_582)

@@ -23,7 +23,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from tests.integration.test_relay_batches import stage, until
 from tests.support.contracts import E8, ETH_USD, USD
-from tests.support.snapshots import CHAIN, setting
+from tests.support.models.snapshots import CHAIN, setting
 
 pytestmark = pytest.mark.anvil
 

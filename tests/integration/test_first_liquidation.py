@@ -9,8 +9,8 @@ import trio
 from keeper.devnet.cluster import KeeperProcess
 from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.anvil import anvil_binary
-from tests.support.lending import ETHER, USD
-from tests.support.new_liquidator import PASSWORD, ROOT, newcomer
+from tests.support.liquidator.new_user import PASSWORD, ROOT, newcomer
+from tests.support.protocols.lending import ETHER, USD
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

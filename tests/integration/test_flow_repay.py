@@ -20,7 +20,7 @@ from keeper.contracts import artifact, leaves
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.contracts import EPOCH, NETWORK, make_seal, members
-from tests.support.policy_contracts import (
+from tests.support.policies.contracts import (
     MAX_UINT,
     RAY,
     Aave,

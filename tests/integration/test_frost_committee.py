@@ -19,8 +19,8 @@ from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import home, keys
 from p2p.frost import keyfile
 from p2p.frost.keys import KeyShare
-from tests.support.clearing_model import NETWORK
-from tests.support.p2p_ports import free_ports
+from tests.support.models.clearing import NETWORK
+from tests.support.peers.ports import free_ports
 from tests.support.shared_data import ROOT
 
 PASSWORD = "only a test"

@@ -28,8 +28,8 @@ from keeper.settings.rules import RULE_SET
 from keeper.transactions.sessions.notes import PendingTransactions
 from tests.support.anvil import chain_of
 from tests.support.in_process import run_command
-from tests.support.lending import CACHE
-from tests.support.safe import deploy_safe
+from tests.support.protocols.lending import CACHE
+from tests.support.protocols.safe import deploy_safe
 
 pytestmark = pytest.mark.anvil
 HUB, NETWORK = 31501, keccak(b"governor")

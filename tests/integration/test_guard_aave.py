@@ -21,9 +21,9 @@ from keeper.guard.unwind.order import permit_call
 from keeper.venues.aave_v3.calls import AaveDeployment
 from keeper.venues.aave_v3.events import repaid_shares
 from keeper.venues.loans.aave_v3 import AaveMarket
-from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
-from tests.support.guard_chains import (
+from tests.support.bridges.across import deploy_across, fill, spoke
+from tests.support.guard.chains import (
     GUARD_SETTINGS,
     KEEPER,
     closed,
@@ -35,7 +35,7 @@ from tests.support.guard_chains import (
     signed_by,
     until,
 )
-from tests.support.lending import E8, ETHER, USD, lending, open_emode
+from tests.support.protocols.lending import E8, ETHER, USD, lending, open_emode
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER, RELAYER = 1, 5

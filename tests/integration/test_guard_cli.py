@@ -23,7 +23,7 @@ from keeper.settings.sections import Http
 from keeper.standalone.node import StandaloneNode
 from keeper.venues import close_contract
 from p2p.frost.keyfile import TEST_KDF_COST
-from tests.support.lending import E8, ETHER, USD, Lending, lending, open_emode
+from tests.support.protocols.lending import E8, ETHER, USD, Lending, lending, open_emode
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

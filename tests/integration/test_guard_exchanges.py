@@ -17,8 +17,8 @@ from keeper.devnet.hyperliquid.server import serve, serve_http
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.setup.context import GuardContext
 from tests.support.cached_packages import CCXT, installed
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
 
 OWNER = "0x" + "11" * 20
 

@@ -17,15 +17,15 @@ from keeper.devnet.cluster import keeper_command
 from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.settings.editing import change_settings
 from keeper.venues.deployments import section_of
-from tests.support.across_contracts import spoke
 from tests.support.anvil import CACHE as ANVIL_CACHE
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
-from tests.support.fork_origins import DEBT, OWNER, ForkOrigins, fork_origins
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import deploy_morpho
-from tests.support.orders import deploy_protect
-from tests.support.price_oracles import morpho_oracle
-from tests.support.safe import deploy_safe
+from tests.support.bridges.across import spoke
+from tests.support.guard.fork_origins import DEBT, OWNER, ForkOrigins, fork_origins
+from tests.support.guard.orders import deploy_protect
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.price_oracles import morpho_oracle
+from tests.support.protocols.safe import deploy_safe
 
 pytestmark = pytest.mark.anvil
 

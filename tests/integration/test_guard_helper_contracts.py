@@ -20,7 +20,7 @@ from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.loans import repay_helper
 from tests.integration.test_guard_cli import OWNER, create_home, keeper
 from tests.support.anvil import anvil_binary
-from tests.support.lending import ETHER, USD, Lending, lending
+from tests.support.protocols.lending import ETHER, USD, Lending, lending
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -13,9 +13,9 @@ from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.swaps import uniswap_v3
 from tests.support.anvil import anvil_binary
-from tests.support.guard_chains import KEEPER, closed, guard_of, mine, until
-from tests.support.lending import CACHE, ETHER, USD, lending
-from tests.support.morpho import deploy_morpho
+from tests.support.guard.chains import KEEPER, closed, guard_of, mine, until
+from tests.support.protocols.lending import CACHE, ETHER, USD, lending
+from tests.support.protocols.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -60,16 +60,16 @@ from keeper.venues.loans.balances import Balances
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.swaps.uniswap_v3 import Dex
-from tests.support.aave_vault import save
-from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
-from tests.support.guard_chains import KEEPER, closed, guard_of, undone
-from tests.support.lending import CACHE, E8, ETHER, USD, lending
+from tests.support.bridges.across import deploy_across, fill, spoke
+from tests.support.guard.chains import KEEPER, closed, guard_of, undone
+from tests.support.guard.order_terms import raw, repayment, terms_of
+from tests.support.guard.orders import deploy_protect, deploy_stata, deploy_usdc, sign
 from tests.support.manual_clock import ManualClock
-from tests.support.morpho import deploy_morpho
-from tests.support.order_terms import raw, repayment, terms_of
-from tests.support.orders import deploy_protect, deploy_stata, deploy_usdc, sign
-from tests.support.stand_in_tokens import VAULT_V2
+from tests.support.protocols.aave_vault import save
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD, lending
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.stand_in_tokens import VAULT_V2
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER = 1

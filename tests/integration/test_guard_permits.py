@@ -26,10 +26,10 @@ from tests.integration.test_guard_setup import (
     while_mining,
 )
 from tests.support.base_arbitrum_chains import BASE
-from tests.support.guard_chains import closed, guard_of, mine, until
-from tests.support.lending import ETHER, USD
-from tests.support.order_setup import keeper
-from tests.support.order_terms import raw
+from tests.support.guard.chains import closed, guard_of, mine, until
+from tests.support.guard.order_setup import keeper
+from tests.support.guard.order_terms import raw
+from tests.support.protocols.lending import ETHER, USD
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 

@@ -23,13 +23,13 @@ from tests.integration.test_guard_setup import (
     while_mining,
 )
 from tests.integration.test_venue_morpho import PRE_LIQUIDATION
-from tests.support.aave_borrowers import compiled
 from tests.support.base_arbitrum_chains import BASE
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import deploy_morpho
-from tests.support.morpho_lists import morpho_lists
-from tests.support.order_setup import keeper, send_as
-from tests.support.order_terms import raw
+from tests.support.guard.order_setup import keeper, send_as
+from tests.support.guard.order_terms import raw
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.morpho_lists import morpho_lists
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 SECTION = section_of("morpho_blue@base")

@@ -15,10 +15,10 @@ from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.transactions.sessions.session import read_chain
 from keeper.venues.loans import repay_helper
 from keeper.venues.port import outputs
-from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
-from tests.support.lending import CACHE, ETHER, USD, lending
-from tests.support.morpho import deploy_morpho
+from tests.support.bridges.across import deploy_across, fill, spoke
+from tests.support.protocols.lending import CACHE, ETHER, USD, lending
+from tests.support.protocols.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 BOUND = 1_250_000

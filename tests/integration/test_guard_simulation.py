@@ -29,12 +29,12 @@ from tests.integration.test_guard_orders import (
     prepared,
     read,
 )
-from tests.support.guard_chains import closed, guard_of, mine, signed_by, undone, until
-from tests.support.lending import ETHER, USD
+from tests.support.guard.chains import closed, guard_of, mine, signed_by, undone, until
+from tests.support.guard.order_terms import raw
+from tests.support.guard.unwinds import v2_order
 from tests.support.manual_clock import ManualClock
-from tests.support.order_terms import raw
-from tests.support.stand_in_tokens import BUSY_VAULT, VAULT_V2
-from tests.support.unwinds import v2_order
+from tests.support.protocols.lending import ETHER, USD
+from tests.support.protocols.stand_in_tokens import BUSY_VAULT, VAULT_V2
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 

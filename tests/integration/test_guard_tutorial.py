@@ -26,8 +26,8 @@ from keeper.settings import config
 from keeper.web.client import request
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.browser import chromium
-from tests.support.lending import ETHER, USD
-from tests.support.order_setup import browser_wallet, keeper, printed_json, with_page
+from tests.support.guard.order_setup import browser_wallet, keeper, printed_json, with_page
+from tests.support.protocols.lending import ETHER, USD
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -18,9 +18,8 @@ from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.integration.test_venue_routes import swap_api
-from tests.support.aave_borrowers import compiled
 from tests.support.amsterdam import assert_figures, regular_blocks, under_both
-from tests.support.guard_chains import (
+from tests.support.guard.chains import (
     GUARD_SETTINGS,
     closed,
     guard_of,
@@ -29,10 +28,11 @@ from tests.support.guard_chains import (
     undone,
     until,
 )
-from tests.support.lending import ETHER, USD, lending
-from tests.support.stand_in_tokens import SHARE
+from tests.support.guard.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import ETHER, USD, lending
+from tests.support.protocols.stand_in_tokens import SHARE
 from tests.support.transport import params_of, path_of, replace_transport
-from tests.support.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 VAULT, WRAPPER, PLAIN = range(3)

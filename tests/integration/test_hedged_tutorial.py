@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.devnet.scenarios.standalone import basis_trade
 from keeper.web.client import request
-from tests.support.lending import CACHE
+from tests.support.protocols.lending import CACHE
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -30,7 +30,12 @@ def with_positions(**options):
 def test_the_official_sdk_and_ccxt_trade_against_the_stand_in():
     packages, exchange = installed("hyperliquid-clients", CCXT, HYPERLIQUID_SDK), with_positions()
     # -S hides this environment's packages, whose eth-account the SDK does not accept.
-    command = [sys.executable, "-S", "-P", str(ROOT / "tests/support/hyperliquid_clients.py")]
+    command = [
+        sys.executable,
+        "-S",
+        "-P",
+        str(ROOT / "tests/support/exchanges/hyperliquid_clients.py"),
+    ]
     with serve(exchange.handle) as url:
         done = subprocess.run(
             [*command, url, "0x" + KEY.hex()], env={"PYTHONPATH": str(packages)},

@@ -22,9 +22,9 @@ from keeper.transactions.signing.accounts import sender_for
 from keeper.venues.loans import repay_helper
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
-from tests.support.lending import CACHE, ETHER, USD, fetched
+from tests.support.protocols.lending import CACHE, ETHER, USD, fetched
+from tests.support.protocols.venus import artifacts, deploy_venus, installed_example
 from tests.support.timeouts import fail_after
-from tests.support.venus import artifacts, deploy_venus, installed_example
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 

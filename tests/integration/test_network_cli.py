@@ -45,8 +45,8 @@ from keeper.transactions.calls import BatchCall
 from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
-from tests.support.frost_ceremony import Ceremonies
 from tests.support.released_contracts import released_code
+from tests.support.signing.ceremony import Ceremonies
 
 pytestmark = pytest.mark.anvil
 

@@ -9,8 +9,8 @@ import pytest
 from keeper.venues import close_contract
 from tests.support import preloaded
 from tests.support.anvil import anvil_binary
-from tests.support.lending import USD
-from tests.support.new_liquidator import Newcomer, lines, newcomer
+from tests.support.liquidator.new_user import Newcomer, lines, newcomer
+from tests.support.protocols.lending import USD
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

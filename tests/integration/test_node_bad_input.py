@@ -20,8 +20,8 @@ from keeper.settings import home as home_folder
 from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
+from tests.support.models.snapshots import CHAIN, SPEC
 from tests.support.shared_data import ROOT
-from tests.support.snapshots import CHAIN, SPEC
 
 PASSWORD = "correct horse"
 

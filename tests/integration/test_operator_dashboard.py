@@ -15,8 +15,8 @@ from keeper.margin.book import Book
 from keeper.node.monitoring.alerts import Urgency
 from policies.records.income import IncomeEntry, IncomeKind
 from tests.support.browser import Browser
-from tests.support.clearing_model import A
 from tests.support.dashboard import DashboardFixture, served
+from tests.support.models.clearing import A
 from tests.unit.cli.test_status_text import DESK
 
 READY = "return !document.querySelector('#rest').hidden"

@@ -12,8 +12,8 @@ from keeper.node.dashboard.overview import POLL_S
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
 from tests.support.alert_receiver import Receiver
-from tests.support.clearing_model import A
 from tests.support.dashboard import DashboardFixture
+from tests.support.models.clearing import A
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
 

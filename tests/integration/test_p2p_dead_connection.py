@@ -10,8 +10,8 @@ from p2p.identity import peer_id_text
 from p2p.port import StreamProtocol, Topic
 from p2p.transport import yamux
 from p2p.transport.host import Libp2pNetwork
-from tests.support.p2p_port_contract import TIMEOUT_S, eventually, id_of, ids, seed_of, take
-from tests.support.p2p_ports import free_ports
+from tests.support.peers.port_contract import TIMEOUT_S, eventually, id_of, ids, seed_of, take
+from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.libp2p

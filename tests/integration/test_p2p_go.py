@@ -18,11 +18,11 @@ from p2p.port import Limits, StreamProtocol, Topic
 from p2p.transport.gossip_router import MIN_IDONTWANT_BYTES
 from p2p.transport.host import Libp2pNetwork
 from p2p.transport.yamux import IDLE_S, STREAMS_INBOUND, WINDOW_BYTES
-from tests.support import p2p_go
-from tests.support.built_peer import MissingTool
-from tests.support.p2p_go import GoNode
-from tests.support.p2p_port_contract import TIMEOUT_S, eventually, id_of, ids, seed_of, take
-from tests.support.p2p_ports import free_ports
+from tests.support.peers import go as p2p_go
+from tests.support.peers.built_peer import MissingTool
+from tests.support.peers.go import GoNode
+from tests.support.peers.port_contract import TIMEOUT_S, eventually, id_of, ids, seed_of, take
+from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.long, pytest.mark.libp2p]

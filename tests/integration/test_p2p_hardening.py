@@ -47,8 +47,8 @@ from p2p.transport.host import Libp2pNetwork, _close
 from p2p.transport.links import LinkDown
 from p2p.transport.noise_io import Socket
 from p2p.transport.yamux import STREAMS_INBOUND, Muxer
-from tests.support.p2p_attacker import MESHSUB, Attacker, prefixed, rpc
-from tests.support.p2p_port_contract import (
+from tests.support.peers.attacker import MESHSUB, Attacker, prefixed, rpc
+from tests.support.peers.port_contract import (
     TIMEOUT_S,
     eventually,
     gossiping,
@@ -57,8 +57,8 @@ from tests.support.p2p_port_contract import (
     seed_of,
     take,
 )
-from tests.support.p2p_ports import free_ports
-from tests.support.p2p_stock import attacked, stock
+from tests.support.peers.ports import free_ports
+from tests.support.peers.stock import attacked, stock
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.libp2p
@@ -108,7 +108,7 @@ STOCK_ERRORS = {
 
 @cache
 def stock_endings() -> dict[str, Any]:
-    command = [sys.executable, "-m", "tests.support.p2p_stock"]
+    command = [sys.executable, "-m", "tests.support.peers.stock"]
     return json.loads(subprocess.check_output(command, cwd=ROOT, timeout=240))
 
 

@@ -13,9 +13,9 @@ from p2p.port import Topic
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Certificate, Committee, Kind, Member, Vote
 from p2p.wire import decode, encode
-from tests.support.p2p_js import JsNode, missing
-from tests.support.p2p_port_contract import id_of, ids, seed_of, take
-from tests.support.p2p_ports import free_ports
+from tests.support.peers.js import JsNode, missing
+from tests.support.peers.port_contract import id_of, ids, seed_of, take
+from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.libp2p, pytest.mark.npm]

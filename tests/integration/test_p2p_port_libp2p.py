@@ -8,8 +8,8 @@ import trio
 from p2p.identity import peer_id_text
 from p2p.port import Limits
 from p2p.transport.host import Libp2pNetwork
-from tests.support.p2p_port_contract import SCENARIOS, Cluster, Node, Scenario, id_of, seed_of
-from tests.support.p2p_ports import free_ports
+from tests.support.peers.port_contract import SCENARIOS, Cluster, Node, Scenario, id_of, seed_of
+from tests.support.peers.ports import free_ports
 
 pytestmark = pytest.mark.libp2p
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.p2p_fleet import TICK_S, Fleet
+from tests.support.peers.fleet import TICK_S, Fleet
 
 pytestmark = pytest.mark.libp2p
 

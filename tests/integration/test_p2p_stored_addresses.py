@@ -9,8 +9,8 @@ from keeper.common.storage.store import Store
 from p2p.address_store import StoredAddresses
 from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork
-from tests.support.p2p_port_contract import eventually, id_of, ids, seed_of
-from tests.support.p2p_ports import free_ports
+from tests.support.peers.port_contract import eventually, id_of, ids, seed_of
+from tests.support.peers.ports import free_ports
 
 pytestmark = pytest.mark.libp2p
 

@@ -32,7 +32,7 @@ from policies.records.auction import OwnBids
 from policies.records.format import Decided, Entry, Viewed
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
-from tests.support.policy_network import ETH, HUB, PRICE, VENUE, deploy, open_positions
+from tests.support.policies.network import ETH, HUB, PRICE, VENUE, deploy, open_positions
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]

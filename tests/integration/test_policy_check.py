@@ -20,7 +20,7 @@ from policies.sandbox.audit import IMPORT_RULE
 from policies.sandbox.data_files import RULE
 from policies.sandbox.discovery import describe, installed
 from policies.sandbox.host import PolicyHost, PolicySpec
-from tests.support.policy_views import market_view, plugin
+from tests.support.policies.views import market_view, plugin
 
 VIEWS = [market_view(number, accounts=4) for number in range(1, 13)]
 NAMES = [

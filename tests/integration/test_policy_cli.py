@@ -29,7 +29,7 @@ from policies.records.format import (
     view_hash,
 )
 from policies.sandbox.host import PolicySpec
-from tests.support.policy_views import market_view
+from tests.support.policies.views import market_view
 
 SERIES = "timestamp,openTick,lowestTick,highestTick,closeTick\n" + "".join(
     f"2023-08-17 00:{minute:02d}:00,{201_000 + minute * 60},{201_000 + minute * 60 - 20},"

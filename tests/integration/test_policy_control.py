@@ -28,7 +28,7 @@ from policies.sandbox import discovery
 from policies.sandbox.kernel import Isolation
 from policies.sandbox.process import ChildProcess, PolicySpec
 from tests.support import conditions
-from tests.support.policy_views import market_view
+from tests.support.policies.views import market_view
 from tests.support.timeouts import fail_after
 
 POLICY = """

@@ -19,9 +19,9 @@ from policies import api
 from policies.records.format import Decided, Entry
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import anvil_binary
-from tests.support.own_positions import Holdings, OwnKeeper, keeper_with
-from tests.support.policy_network import ETH, PRICE, USD, VENUE
-from tests.support.scripted_policy import ScriptedPolicy, complete_round
+from tests.support.policies.network import ETH, PRICE, USD, VENUE
+from tests.support.policies.own_positions import Holdings, OwnKeeper, keeper_with
+from tests.support.policies.scripted_policy import ScriptedPolicy, complete_round
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]

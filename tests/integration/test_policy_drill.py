@@ -28,7 +28,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.request import TaskOutcome, TransactionRequest
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
-from tests.support.policy_network import (
+from tests.support.policies.network import (
     HUB,
     PRICE,
     VENUE,

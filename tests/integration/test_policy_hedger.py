@@ -16,8 +16,8 @@ from keeper.snapshot.derive import Snapshot
 from policies import api
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import anvil_binary
-from tests.support.own_positions import Holdings, OwnKeeper, keeper_with, units
-from tests.support.policy_network import ETH, HUB, PRICE, USD, VENUE
+from tests.support.policies.network import ETH, HUB, PRICE, USD, VENUE
+from tests.support.policies.own_positions import Holdings, OwnKeeper, keeper_with, units
 
 pytestmark = [pytest.mark.anvil]
 __all__ = ["anvil_binary"]

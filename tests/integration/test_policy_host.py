@@ -21,8 +21,8 @@ from keeper.common.storage.store import Store
 from keeper.node.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Answer, Skip
 from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec
-from tests.support.policy_plugins import VIOLATIONS
-from tests.support.policy_views import market_view, plugin
+from tests.support.policies.plugins import VIOLATIONS
+from tests.support.policies.views import market_view, plugin
 from tests.support.timeouts import fail_after
 
 

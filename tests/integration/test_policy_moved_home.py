@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.policy_home import running_policy, write_home
-from tests.support.policy_views import market_view
+from tests.support.policies.home import running_policy, write_home
+from tests.support.policies.views import market_view
 
 POLICY = """
 from policies.api import LiquidationPolicy

@@ -20,8 +20,8 @@ from policies.sandbox import discovery
 from policies.sandbox.kernel import Isolation
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec, child_command
-from tests.support.policy_views import market_view
-from tests.support.price_records import convert
+from tests.support.policies.price_records import convert
+from tests.support.policies.views import market_view
 
 POLICY = """
 import msgspec

@@ -5,7 +5,7 @@ import pytest
 
 from policies.sandbox.process import PolicyFault, PolicySpec
 from policies.sandbox.session import open_session
-from tests.support.policy_views import market_view
+from tests.support.policies.views import market_view
 
 POLICY = """
 import msgspec

@@ -15,8 +15,8 @@ from keeper.node.policy_runtime.signal_store import SignalStore
 from policies.api import MAX_SIGNALS, Signal
 from policies.data import signals as signal_files
 from policies.records.folder import RecordFolder
-from tests.support.policy_home import running_policy, write_home
-from tests.support.policy_views import market_view
+from tests.support.policies.home import running_policy, write_home
+from tests.support.policies.views import market_view
 
 POLICY = """
 from policies.api import FillingPolicy, LiquidationPolicy, setting

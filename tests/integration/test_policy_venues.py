@@ -33,7 +33,7 @@ from policies.api import Act
 from policies.records.format import Decided, Entry, ReceiptEntry, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
-from tests.support.policy_contracts import (
+from tests.support.policies.contracts import (
     LATER,
     MAX_UINT,
     Aave,
@@ -48,7 +48,7 @@ from tests.support.policy_contracts import (
     list_reserve,
     move_perpetual,
 )
-from tests.support.policy_views import plugin
+from tests.support.policies.views import plugin
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -6,9 +6,9 @@ from keeper.devnet.hyperliquid.server import serve
 from keeper.guard.portfolio import PortfolioOptions, fetch_portfolio
 from keeper.venues.loans import market
 from tests.support.anvil import anvil_binary
-from tests.support.lending import CACHE, ETHER, USD, lending
-from tests.support.morpho import deploy_morpho
-from tests.support.morpho_lists import morpho_lists
+from tests.support.protocols.lending import CACHE, ETHER, USD, lending
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.morpho_lists import morpho_lists
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

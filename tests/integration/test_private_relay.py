@@ -13,7 +13,7 @@ from keeper.transactions.request import Mode, SenderRole, TransactionRequest
 from keeper.transactions.signing.key_derivation import role_key
 from tests.support.anvil import anvil_binary as anvil_binary
 from tests.support.anvil import chain_of
-from tests.support.private_relay import PrivateRelay
+from tests.support.liquidator.private_relay import PrivateRelay
 from tests.support.timeouts import fail_after
 
 CHAIN, TASKS = 31_999, 8

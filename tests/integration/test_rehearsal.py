@@ -22,7 +22,7 @@ from keeper.devnet import control
 from keeper.devnet.chains import free_port
 from keeper.devnet.nodes import geth
 from keeper.network.deploy import network_plan
-from tests.support.bitcoin_vault import require_litecoind
+from tests.support.bitcoin.vault import require_litecoind
 from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
 from tests.support.manual import blocks_of
 

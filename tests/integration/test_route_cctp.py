@@ -30,8 +30,8 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from policies import api
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.bridge_node import executor_of
-from tests.support.policy_network import HUB, VENUE, deploy
+from tests.support.bridges.node import executor_of
+from tests.support.policies.network import HUB, VENUE, deploy
 from tests.support.shared_data import ROOT
 from tests.support.timeouts import fail_after
 

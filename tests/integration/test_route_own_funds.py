@@ -30,9 +30,9 @@ from keeper.transactions.request import TaskState as Task
 from keeper.transactions.signing.key_derivation import role_address
 from policies.records.format import Decided, RecordReader
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_node import fund, home_of, keeper
-from tests.support.hyperlane_contracts import CHAINS, KEYS, Bridged, bridged
-from tests.support.p2p_ports import free_ports
+from tests.support.bridges.hyperlane import CHAINS, KEYS, Bridged, bridged
+from tests.support.bridges.node import fund, home_of, keeper
+from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.libp2p]
@@ -56,7 +56,7 @@ coin_wei = 1000000000000000000
 @asynccontextmanager
 async def process(home: Path, ports: list[int]) -> AsyncIterator[trio.Process]:
     """Run the fourth keeper, and kill it with SIGKILL at the end."""
-    arguments = ["-m", "tests.support.route_node", str(home), "0", *map(str, ports)]
+    arguments = ["-m", "tests.support.bridges.route_node", str(home), "0", *map(str, ports)]
     start = partial(trio.run_process, [sys.executable, *arguments], cwd=ROOT, check=False)
     async with trio.open_nursery() as nursery:
         running = await nursery.start(start)

@@ -26,7 +26,8 @@ from keeper.settings import template
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import RULE_SET
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.policy_contracts import (
+from tests.support.bridges.route_markets import lane as lane_of
+from tests.support.policies.contracts import (
     CORE,
     LATER,
     MAX_UINT,
@@ -35,7 +36,6 @@ from tests.support.policy_contracts import (
     Uniswap,
     deploy_uniswap,
 )
-from tests.support.route_markets import lane as lane_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

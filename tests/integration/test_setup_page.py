@@ -9,8 +9,8 @@ from keeper.guard.setup.context import GuardContext
 from keeper.settings import config
 from tests.support.browser import chromium
 from tests.support.browser_wallet import BATCHING
-from tests.support.lending import ETHER, USD
-from tests.support.order_setup import browser_wallet, with_page
+from tests.support.guard.order_setup import browser_wallet, with_page
+from tests.support.protocols.lending import ETHER, USD
 from tests.support.setup_page import (
     AAVE,
     MORPHO,

@@ -27,9 +27,9 @@ from keeper.trader import Client, RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.standby.orders import Duties, with_state
 from keeper.web.server import Server
-from tests.support.aave_vault import deploy_stata, save
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.lending import CACHE
+from tests.support.protocols.aave_vault import deploy_stata, save
+from tests.support.protocols.lending import CACHE
 from tests.support.shared_data import ROOT
 
 __all__ = ["anvil_binary"]

@@ -19,7 +19,7 @@ from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.session import Connection, hex_of
 from keeper.trader.intents.intent import IntentStore
 from keeper.transactions.sessions.notes import PendingTransactions
-from tests.support.bridged_chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, bridged_chains
+from tests.support.bridges.chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, bridged_chains
 from tests.support.trader_chains import KEY, USD, reverting
 
 pytestmark = pytest.mark.anvil

@@ -23,10 +23,10 @@ from keeper.venues.aave_v3.venue import ASSUMED_GAS, AaveVenue
 from policies.api import Act, plan_of
 from policies.liquidation import Liquidation, LiquidationConfig
 from tests.support.anvil import anvil_binary
-from tests.support.lending import E8, ETHER, USD
-from tests.support.mev_share import MevShare, mev_share, update
-from tests.support.price_oracles import feed_proxy, svr_feed
-from tests.support.venue_runner import CHAIN, Keeper, keeper_at
+from tests.support.liquidator.mev_share import MevShare, mev_share, update
+from tests.support.liquidator.venue_runner import CHAIN, Keeper, keeper_at
+from tests.support.protocols.lending import E8, ETHER, USD
+from tests.support.protocols.price_oracles import feed_proxy, svr_feed
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

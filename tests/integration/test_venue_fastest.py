@@ -6,14 +6,14 @@ import pytest
 import trio
 
 from scripts.benches.liquidator import SlowNode, many_pairs
-from tests.support.liquidator_market import (
+from tests.support.liquidator.market import (
     FALLS,
     DistantProvider,
     aave_loans,
     market,
     morpho_loans,
 )
-from tests.support.new_liquidator import PASSWORD
+from tests.support.liquidator.new_user import PASSWORD
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
@@ -29,7 +29,7 @@ async def until(keeper, holds):
 @pytest.mark.parametrize("loans", [aave_loans, morpho_loans])
 async def test_a_pushed_price_is_liquidated_without_an_estimate(loans, speed, monkeypatch):
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
-    monkeypatch.setattr("tests.support.liquidator_market.MORPHO_MARKETS", 2)
+    monkeypatch.setattr("tests.support.liquidator.market.MORPHO_MARKETS", 2)
     async with (
         market(1, loans) as chain,
         chain.keeper(100, f"--speed {speed}", pushed=True) as keeper,

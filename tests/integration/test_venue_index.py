@@ -15,10 +15,10 @@ from keeper.liquidator.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
 from keeper.venues.lending.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
-from tests.support.aave_borrowers import Crowd, action, compiled
 from tests.support.anvil import anvil_binary
-from tests.support.lending import E8, ETHER, USD, open_emode
-from tests.support.venue_runner import CHAIN, keeper_at
+from tests.support.liquidator.venue_runner import CHAIN, keeper_at
+from tests.support.protocols.aave_borrowers import Crowd, action, compiled
+from tests.support.protocols.lending import E8, ETHER, USD, open_emode
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -17,9 +17,9 @@ from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from policies.api import Act, Skip
 from tests.support.anvil import anvil_binary
-from tests.support.lending import CACHE, E8, ETHER, USD, open_emode
-from tests.support.morpho import deploy_morpho
-from tests.support.venue_runner import CHAIN, Keeper, keeper_at
+from tests.support.liquidator.venue_runner import CHAIN, Keeper, keeper_at
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD, open_emode
+from tests.support.protocols.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

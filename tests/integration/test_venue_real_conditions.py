@@ -14,9 +14,9 @@ from keeper.liquidator import price_pushes, runner
 from keeper.liquidator.coverage import stored_coverage
 from keeper.transactions.request import Mode
 from policies.records.format import ReceiptEntry
-from tests.support.lending import E8, ETHER, USD
-from tests.support.price_oracles import feed_proxy
-from tests.support.venue_runner import CHAIN, keeper_at
+from tests.support.liquidator.venue_runner import CHAIN, keeper_at
+from tests.support.protocols.lending import E8, ETHER, USD
+from tests.support.protocols.price_oracles import feed_proxy
 
 pytestmark = pytest.mark.anvil
 

@@ -4,12 +4,12 @@ import pytest
 
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
-from tests.support.aave_borrowers import compiled
 from tests.support.anvil import anvil_binary
-from tests.support.lending import E8, ETHER, USD
-from tests.support.stand_in_tokens import SHARE
+from tests.support.liquidator.venue_runner import keeper_at
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import E8, ETHER, USD
+from tests.support.protocols.stand_in_tokens import SHARE
 from tests.support.transport import json_response, params_of, path_of, replace_transport
-from tests.support.venue_runner import keeper_at
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -23,7 +23,7 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, Res
 from keeper.guard.store import GuardStore
 from keeper.venues.deployments import known_deployments
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.guard_chains import (
+from tests.support.guard.chains import (
     KEEPER,
     closed,
     guard_of,
@@ -33,8 +33,8 @@ from tests.support.guard_chains import (
     signed_by,
     until,
 )
-from tests.support.lending import E8, ETHER, USD
-from tests.support.policy_contracts import (
+from tests.support.liquidator.venue_runner import CHAIN, ME, Keeper
+from tests.support.policies.contracts import (
     AAVE,
     CACHE,
     MAX_UINT,
@@ -43,7 +43,7 @@ from tests.support.policy_contracts import (
     deploy_aave,
     list_reserve,
 )
-from tests.support.venue_runner import CHAIN, ME, Keeper
+from tests.support.protocols.lending import E8, ETHER, USD
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

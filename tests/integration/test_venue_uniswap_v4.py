@@ -8,11 +8,11 @@ from keeper.liquidator.runner import EAGER
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.routes.onchain import UniswapV4Source
 from keeper.venues.swaps import uniswap_v4
-from tests.support.guard_chains import signed_by
-from tests.support.lending import ETHER, USD
-from tests.support.uniswap_v4 import deploy_uniswap_v4
-from tests.support.unwinds import OWNER, quoted, send, v2_order
-from tests.support.venue_runner import CHAIN, keeper_at
+from tests.support.guard.chains import signed_by
+from tests.support.guard.unwinds import OWNER, quoted, send, v2_order
+from tests.support.liquidator.venue_runner import CHAIN, keeper_at
+from tests.support.protocols.lending import ETHER, USD
+from tests.support.protocols.uniswap_v4 import deploy_uniswap_v4
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 

@@ -23,9 +23,9 @@ from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.settings.home import write_settings
-from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
-from tests.support.lending import ETHER, USD
+from tests.support.bridges.across import deploy_across, fill, spoke
+from tests.support.protocols.lending import ETHER, USD
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 BASE, ARBITRUM, ATTESTER = 8453, 42161, 7

@@ -20,7 +20,7 @@ from keeper.snapshot.competition.state import decode
 from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MissingInputs, derive
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     UNIT,
@@ -33,7 +33,7 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
-from tests.support.slow_finality import highest_rate_parameters
+from tests.support.models.slow_finality import highest_rate_parameters
 
 TRADERS = tuple(trader(number) for number in range(1, 5))
 KEEPERS = tuple(bytes([50 + i]) * 20 for i in range(4))

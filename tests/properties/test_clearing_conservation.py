@@ -22,7 +22,7 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.snapshot.clearing import budget, outstanding, transfer
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     E8,
     ETH,

@@ -18,7 +18,7 @@ from keeper.snapshot.clearing import write_off
 from keeper.snapshot.clearing.transfer import VenueClearing
 from keeper.snapshot.decisions import Decision
 from tests.properties.test_clearing_conservation import HARMLESS, ROUNDING, attempt
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     INSURANCE,

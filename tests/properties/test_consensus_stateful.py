@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from p2p.consensus.signing import vote_hash
 from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import decode, digest_of, encode
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
 
 SIZE, BYZANTINE = 4, 3
 _MAX_IN_FLIGHT = 400

@@ -17,7 +17,7 @@ from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.venue_head import VenueHead
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from tests.support.campaign_economy import FAST_S, HUB, LARGE, SIXTH_TERMS, Economy, played_once
+from tests.support.campaign.economy import FAST_S, HUB, LARGE, SIXTH_TERMS, Economy, played_once
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
 from tests.support.due_calls import StubChain, run_member
 

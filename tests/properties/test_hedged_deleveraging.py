@@ -7,9 +7,9 @@ import pytest
 from keeper.margin.cover import CHARGE_LATEST_S, PoolCover
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.competition.bids import Bid
-from tests.support.campaign_chains import FEEDS, HOUR, Terms
-from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import (
+from tests.support.campaign.chains import FEEDS, HOUR, Terms
+from tests.support.campaign.committee import FOUNDERS
+from tests.support.campaign.economy import (
     CHAINS,
     DEPLOYED,
     HUB,

@@ -20,8 +20,8 @@ from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.snapshot.competition import turns
 from keeper.snapshot.competition.state import AwardState
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
-from tests.support.slow_finality import SlowNetwork, highest_rate_parameters, main_parameters
+from tests.support.models.clearing import ETH, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.slow_finality import SlowNetwork, highest_rate_parameters, main_parameters
 
 pytestmark = pytest.mark.slow
 

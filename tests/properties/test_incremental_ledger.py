@@ -16,7 +16,7 @@ from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.clearing import transfer
 from keeper.snapshot.derive import Snapshot, derive
 from keeper.snapshot.state import decode_state
-from tests.support.clearing_model import ETH, NETWORK, USD, A, B, ClearingEnv, address, trader
+from tests.support.models.clearing import ETH, NETWORK, USD, A, B, ClearingEnv, address, trader
 
 ACCOUNTS = [trader(number) for number in range(1, 40)]
 

@@ -15,7 +15,7 @@ from keeper.chain.index.table import Table
 from keeper.contracts.records.pool import PoolRequest, pool_requests
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.pools.lenders import Lenders
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     GENESIS_MS,

@@ -19,8 +19,8 @@ from keeper.common.units import PPM, symbol
 from keeper.margin.adl import pro_rata
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.settings.parameters import Parameters
-from tests.support import margin_books as support
-from tests.support.margin_books import evaluate
+from tests.support.models import margin_books as support
+from tests.support.models.margin_books import evaluate
 
 LIQUIDATION = Parameters.devnet().liquidation
 seeds = st.integers(0, 2**32)

@@ -2,7 +2,10 @@
 
 import pytest
 
-from tests.support import abandoned_accounts, property_auctions, property_floods, property_health
+from tests.support.campaign import abandoned_accounts
+from tests.support.general_properties import auctions as property_auctions
+from tests.support.general_properties import floods as property_floods
+from tests.support.general_properties import health as property_health
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ import pytest
 from keeper.chain.index.table import EMPTY_TABLE, FOLDING
 from keeper.contracts.records.intents import fills, orders
 from keeper.snapshot.settlement.order_book import OVERDUE_S, OrderBook, OrderStage
-from tests.support.clearing_model import A, B
-from tests.support.order_model import OUTSIDER, OrderEnv
+from tests.support.models.clearing import A, B
+from tests.support.models.orders import OUTSIDER, OrderEnv
 
 
 def expected(env, tables, now):

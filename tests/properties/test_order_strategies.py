@@ -5,7 +5,7 @@ from functools import cache
 import numpy as np
 import pytest
 
-from tests.support.order_strategies import Search, Situation
+from tests.support.campaign.order_strategies import Search, Situation
 
 
 @cache

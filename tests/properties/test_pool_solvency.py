@@ -6,8 +6,8 @@ from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
 from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.snapshot.clearing.valuation import covers_in
-from tests.support.campaign_chains import Terms
-from tests.support.campaign_economy import (
+from tests.support.campaign.chains import Terms
+from tests.support.campaign.economy import (
     DEPLOYED,
     FAST_S,
     HUB,

@@ -4,9 +4,9 @@ import pytest
 
 from keeper.margin.breaker import GLOBAL_SCOPE
 from keeper.snapshot.committee import approvals
-from tests.support.campaign_chains import HOUR
-from tests.support.campaign_economy import HUB, LARGE
-from tests.support.campaign_powerful import GovernorRun, OutsiderRun, founded
+from tests.support.campaign.chains import HOUR
+from tests.support.campaign.economy import HUB, LARGE
+from tests.support.campaign.powerful import GovernorRun, OutsiderRun, founded
 from tests.support.contracts import USD
 
 STEP_S = 600

@@ -6,9 +6,9 @@ from keeper.common.units import PPM
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.queries.outcomes import Refusal
-from tests.support.campaign_economy import HUB, LARGE, SMALL
+from tests.support.campaign.economy import HUB, LARGE, SMALL
+from tests.support.campaign.quoted_economy import new_economy
 from tests.support.contracts import ETH_USD, USD
-from tests.support.quoted_economy import new_economy
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from keeper.route.amounts import DUST_RATIO, size_route, stranded
 from keeper.route.graph import Graph, Lane, Place, SwapPool, edges_of, output_for
 from keeper.route.quote import Quote, RouteRequest, check_quote, quote
 from keeper.route.rebalance import RebalancingProblem, rebalance
-from tests.support.route_markets import AWAY, END, HOME, START, USDC, WETH, lane
+from tests.support.bridges.route_markets import AWAY, END, HOME, START, USDC, WETH, lane
 
 AMOUNT = 10**11
 OTHER = ChainId(7)

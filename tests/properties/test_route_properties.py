@@ -15,7 +15,7 @@ from keeper.route.rebalance import RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
-from tests.support.route_markets import AWAY, END, HOME, START, lane, small_graph
+from tests.support.bridges.route_markets import AWAY, END, HOME, START, lane, small_graph
 
 AMOUNT = 10**11
 OTHER = ChainId(7)

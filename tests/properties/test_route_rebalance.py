@@ -13,7 +13,7 @@ from keeper.route.graph import Lane
 from keeper.route.rebalance import Rebalance, RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, failure_ppm, hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
-from tests.support.route_markets import AWAY, HOME, lane, lanes
+from tests.support.bridges.route_markets import AWAY, HOME, lane, lanes
 
 AMOUNT = 10**11
 GAS = 3 * 10**7

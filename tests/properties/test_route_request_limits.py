@@ -22,7 +22,7 @@ from keeper.bridges.shipments import NO_OBSERVATION, Shipment, ShipmentState, in
 from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.plan import Step, StepKind
 from keeper.settings.sections import RoutingLimits
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC
+from tests.support.bridges.warp_chains import AWAY, ENDS, HOME, USDC
 
 ME = b"\x0c" * 20
 PRICE = AssetPrice(3 * 10**8, 6)

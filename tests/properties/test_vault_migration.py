@@ -23,7 +23,7 @@ from keeper.contracts.records.positions import accounts
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import Decision
 from tests.properties import test_clearing_conservation as laws
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     HOUSE,
     INSURANCE,
     NETWORK,

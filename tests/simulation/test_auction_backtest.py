@@ -22,7 +22,7 @@ from policies.records.auction import AuctionRecord, OwnBids
 from policies.records.format import Decided, RecordWriter, Viewed, entries_in
 from policies.records.tasks import tasks_of
 from policies.sandbox.discovery import spec_of
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import ETH, UNIT, USD, A, B, ClearingEnv, trader
 
 RIVALS = tuple(bytes([50 + number]) * 20 for number in range(3))
 CLOSER = spec_of("closer")

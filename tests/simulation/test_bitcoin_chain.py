@@ -16,10 +16,10 @@ from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
 from keeper.contracts.records.vault import balance
-from tests.support.bitcoin_daemon import NETWORK, FakeDaemon
-from tests.support.bitcoin_model import outsider
-from tests.support.bitcoin_vault import COINS, HUB, LTC, Hub
-from tests.support.frost import deal
+from tests.support.bitcoin.daemon import NETWORK, FakeDaemon
+from tests.support.bitcoin.model import outsider
+from tests.support.bitcoin.vault import COINS, HUB, LTC, Hub
+from tests.support.signing.keys import deal
 
 SPEC = replace(COINS, ledger="bitcoin-regtest")
 GROUP, _ = deal(3, 4)

@@ -37,8 +37,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import clearing_sums
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
-from tests.support.bitcoin_model import KEYS, OWNERS, outsider
-from tests.support.clearing_model import (
+from tests.support.bitcoin.model import KEYS, OWNERS, outsider
+from tests.support.models.clearing import (
     BOND,
     E8,
     ETH,

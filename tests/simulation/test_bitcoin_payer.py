@@ -21,8 +21,8 @@ from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.service import Channel
 from p2p.types import Committee, Member
-from tests.support.bitcoin_model import CHAIN, COIN, CoinEnv
-from tests.support.frost import deal, seeded
+from tests.support.bitcoin.model import CHAIN, COIN, CoinEnv
+from tests.support.signing.keys import deal, seeded
 
 LEAF, PAYEE = b"\x01" * 32, b"\x99" * 20
 MIN_SIGNERS, MAX_SIGNERS = 3, 4

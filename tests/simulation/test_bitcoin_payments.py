@@ -15,8 +15,8 @@ from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
 from keeper.snapshot.clearing import balances
 from keeper.snapshot.settlement import bitcoin as settlement
 from tests.simulation import test_bitcoin_clearing as clearing
-from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
-from tests.support.clearing_model import E8, ETH, HOUSE, INSURANCE, USD, WETH, A, B
+from tests.support.bitcoin.model import ACCOUNTS, COIN, KEYS, CoinEnv
+from tests.support.models.clearing import E8, ETH, HOUSE, INSURANCE, USD, WETH, A, B
 
 ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 

@@ -8,18 +8,18 @@ from keeper.chain.bitcoin.ledger import BitcoinLedger
 from keeper.contracts.records.pool import REQUEST_SLOTS
 from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
 from keeper.snapshot.queries.outcomes import RequestState
-from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
-from tests.support.campaign_bonds import MAX_KEEPERS
-from tests.support.campaign_chains import HOUR, START
-from tests.support.campaign_committee import FOUNDER_BOND
-from tests.support.campaign_dust import ask_too_little
-from tests.support.campaign_fills import CHANGES
-from tests.support.campaign_flows import ENDINGS as FLOW_ENDINGS
-from tests.support.campaign_insurance import FUND
-from tests.support.campaign_invariants import Violation
-from tests.support.campaign_late_coins import move_coins_late
-from tests.support.campaign_orders import USER
-from tests.support.campaign_standby import ENDINGS
+from tests.support.campaign.bonds import MAX_KEEPERS
+from tests.support.campaign.chains import HOUR, START
+from tests.support.campaign.committee import FOUNDER_BOND
+from tests.support.campaign.dust import ask_too_little
+from tests.support.campaign.fills import CHANGES
+from tests.support.campaign.flows import ENDINGS as FLOW_ENDINGS
+from tests.support.campaign.insurance import FUND
+from tests.support.campaign.invariants import Violation
+from tests.support.campaign.late_coins import move_coins_late
+from tests.support.campaign.moves import ATTACKS, LEAVE_S, Campaign
+from tests.support.campaign.orders import USER
+from tests.support.campaign.standby import ENDINGS
 from tests.support.contracts import E8, USD
 from tests.support.pairs.guards import GUARDS
 
@@ -139,7 +139,7 @@ def test_control_dollars_that_are_lent_and_back_a_credit_violate_two_invariants(
     monkeypatch.setattr(f"keeper.snapshot.clearing.{guard.target}", guard.replacement)
     with pytest.raises(Violation, match=r"^backing: ann"):
         lend_and_lose(Campaign(1, attacks=[]))
-    monkeypatch.setattr("tests.support.campaign.check_backing", lambda run: None)
+    monkeypatch.setattr("tests.support.campaign.moves.check_backing", lambda run: None)
     with pytest.raises(Violation, match=r"^insurance: .* for ann"):
         lend_and_lose(Campaign(1, attacks=[]))
 
@@ -249,7 +249,7 @@ def test_only_a_limit_or_a_silent_feed_cancels_an_opening_at_a_bounded_cost(monk
     run.invariants.after_moves()
     assert cancelling == {"limit", "halt", "no keepers", "dead feed", "absurd price"}
     assert 0 < run.counts["quoted"] < run.counts["filled"]
-    monkeypatch.setattr("tests.support.campaign_fills.ROOM_FEE_PPM", 9)
+    monkeypatch.setattr("tests.support.campaign.fills.ROOM_FEE_PPM", 9)
     with pytest.raises(Violation, match=r"^fills: .* beyond the price limit"):
         run.fills.move(0, "ann", "limit")
 

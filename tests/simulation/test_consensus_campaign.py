@@ -14,7 +14,7 @@ from tests.simulation.byzantine.late import Late
 from tests.simulation.byzantine.replayer import Replayer
 from tests.simulation.byzantine.silent import Silent
 from tests.simulation.byzantine.twins import Twins
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from keeper.common.hashing import keccak
 from p2p.consensus.effects import Effect
 from p2p.consensus.signing import sign_observation
 from p2p.types import Message
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
 
 SET_AT = 5.0
 

@@ -10,8 +10,8 @@ from keeper.common.hashing import keccak
 from p2p.consensus.signing import sign_observation
 from p2p.consensus.wal import OpenedLog
 from p2p.types import Message
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, UncheckedCore
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults, UncheckedCore
+from tests.support.consensus.memory_log import MemoryLog
 
 CALM = NetworkFaults(calm_at=0.0)
 

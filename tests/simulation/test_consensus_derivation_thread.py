@@ -3,7 +3,7 @@
 import pytest
 
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, ToyApplication
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults, ToyApplication
 
 
 class Pondering(ToyApplication):

@@ -11,8 +11,8 @@ from p2p.consensus.recovery import SLOT_TICKS, SLOT_VIEWS
 from p2p.consensus.signing import vote_hash
 from p2p.consensus.voting import certificate_of
 from p2p.types import NO_DIGEST, Certificate, Heartbeat, History, Kind, Message, Vote
-from tests.support.consensus_cluster import Keeper, NetworkFaults
-from tests.support.lost_logs import (
+from tests.support.consensus.cluster import Keeper, NetworkFaults
+from tests.support.consensus.lost_logs import (
     NODE_TIMING,
     Hider,
     SplitCluster,
@@ -20,7 +20,7 @@ from tests.support.lost_logs import (
     incident,
     lose_log,
 )
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.memory_log import MemoryLog
 
 CALM = NetworkFaults(calm_at=0.0)
 

@@ -15,14 +15,14 @@ from p2p.consensus.wal import OpenedLog, Record
 from p2p.types import Committee, Kind, Message, Proposal
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.simulation.byzantine.twins import Twins
-from tests.support.consensus_cluster import (
+from tests.support.consensus.cluster import (
     CheapSigner,
     Cluster,
     Keeper,
     NetworkFaults,
     make_committee,
 )
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.memory_log import MemoryLog
 
 pytestmark = pytest.mark.slow
 

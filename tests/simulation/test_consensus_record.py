@@ -16,7 +16,7 @@ from p2p.consensus.record_format import entries, pack_entry
 from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
 from p2p.consensus.replay import ReplayMismatch, replay
 from tests.simulation.byzantine.equivocator import Equivocator
-from tests.support.consensus_cluster import CheapSigner, Cluster, Keeper, NetworkFaults
+from tests.support.consensus.cluster import CheapSigner, Cluster, Keeper, NetworkFaults
 
 SCHEME = CheapSigner(b"")
 

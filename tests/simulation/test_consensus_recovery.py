@@ -9,8 +9,8 @@ from p2p.consensus.history import answer_sync, finalized_since, verify_history
 from p2p.consensus.wal import OpenedLog
 from p2p.types import Certificate, Heartbeat, Kind, Need, Proposal, Vote
 from tests.simulation.byzantine.silent import Silent
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus.memory_log import MemoryLog
 
 CALM = NetworkFaults(calm_at=0.0)
 

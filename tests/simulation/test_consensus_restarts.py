@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import pytest
 
 from p2p.consensus.effects import Effect, Noted
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
-from tests.support.consensus_restarts import LINKS, TIMING, FinalOnlyKeeper, resumes_after_restart
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus.restarts import LINKS, TIMING, FinalOnlyKeeper, resumes_after_restart
 
 
 @pytest.mark.parametrize("count", [4, 2])

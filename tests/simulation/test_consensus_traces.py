@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.byzantine.equivocator import Equivocator
-from tests.support.consensus_cluster import Cluster, NetworkFaults
-from tests.support.consensus_trace import LINKS, Transcript, transcript_of
+from tests.support.consensus.cluster import Cluster, NetworkFaults
+from tests.support.consensus.trace import LINKS, Transcript, transcript_of
 
 TRACES = Path(__file__).parents[1] / "traces"
 

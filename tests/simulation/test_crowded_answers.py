@@ -3,8 +3,8 @@
 import pytest
 
 from keeper.snapshot.reports import facts
-from tests.support.crowded_answers import Crowd, liquidated_despite_answers
 from tests.support.floods.checker import lowered
+from tests.support.models.crowded_answers import Crowd, liquidated_despite_answers
 
 SCALE = 32
 

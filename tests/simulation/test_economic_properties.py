@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.support.campaign_economy import SLOW_S, SMALL
-from tests.support.campaign_equal_lenders import EqualLendersRun
-from tests.support.campaign_open_gains import OpenGainRun
-from tests.support.campaign_paths import CRASH_DAYS, crash_day, through
-from tests.support.campaign_small_lenders import SmallLendersRun
-from tests.support.campaign_solvency import SolvencyRun
-from tests.support.campaign_waiting import WaitingRun
+from tests.support.campaign.economy import SLOW_S, SMALL
+from tests.support.campaign.equal_lenders import EqualLendersRun
+from tests.support.campaign.open_gains import OpenGainRun
+from tests.support.campaign.paths import CRASH_DAYS, crash_day, through
+from tests.support.campaign.small_lenders import SmallLendersRun
+from tests.support.campaign.solvency import SolvencyRun
+from tests.support.campaign.waiting import WaitingRun
 from tests.support.contracts import USD
 
 pytestmark = pytest.mark.slow

@@ -39,10 +39,10 @@ from p2p.port import StreamProtocol
 from p2p.service import ConsensusService
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, Member
-from tests.support.consensus_cluster import ToyApplication
-from tests.support.memory_log import MemoryLog
-from tests.support.p2p_port_contract import id_of, ids, seed_of
-from tests.support.p2p_simulated import SimulatedNetwork, SimulatedWire
+from tests.support.consensus.cluster import ToyApplication
+from tests.support.consensus.memory_log import MemoryLog
+from tests.support.peers.port_contract import id_of, ids, seed_of
+from tests.support.peers.simulated import SimulatedNetwork, SimulatedWire
 
 ROOTS = (bytes(32), bytes(32), bytes(32))
 TIMING = Timing(genesis=0.0, tick_s=0.5, bound_s=0.15)

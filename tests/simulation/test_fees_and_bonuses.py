@@ -4,7 +4,7 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.pool import BorrowingIndex
-from tests.support.campaign_economy import FAST_S, LARGE, Economy, played_once
+from tests.support.campaign.economy import FAST_S, LARGE, Economy, played_once
 from tests.support.contracts import BTC_USD, USD
 
 DAY_S = 86_400

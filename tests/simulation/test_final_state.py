@@ -19,8 +19,7 @@ from keeper.snapshot.state import OutdatedError
 from p2p.consensus.application import Candidate, Wrong
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of, peer_id_text
-from tests.support.p2p_simulated import SimulatedNetwork, SimulatedWire
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     CONFIG,
     EchoRule,
     MemoryTables,
@@ -30,6 +29,7 @@ from tests.support.snapshots import (
     setting,
     signed,
 )
+from tests.support.peers.simulated import SimulatedNetwork, SimulatedWire
 
 SEEDS = tuple(bytes([number]) * 32 for number in range(3))
 

@@ -22,7 +22,7 @@ from p2p.frost.batch import (
 )
 from p2p.frost.batch_messages import BatchMessage, Offer, ShareRequest, Shares, decode, encode
 from p2p.frost.tweak import tweaked_group
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 
 Change = Callable[[BatchMessage], BatchMessage | None]
 

@@ -14,8 +14,8 @@ from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.suite import SUITES, Identifier
 from p2p.frost.transcript import CeremonyMessage, MessageKind, Recovery, pack, pack_package, unpack
-from tests.support.frost import seeded
-from tests.support.frost_ceremony import TIMING, Ceremonies, Wire
+from tests.support.signing.ceremony import TIMING, Ceremonies, Wire
+from tests.support.signing.keys import seeded
 
 
 def check_key_works(shares: Sequence[KeyShare]) -> None:

@@ -5,7 +5,7 @@ import pytest
 from p2p.frost.ceremony import Failed
 from p2p.frost.dkg import CeremonyFault
 from p2p.frost.transcript import NO_SESSION, CeremonyMessage, MessageKind, pack
-from tests.support.frost_ceremony import Ceremonies
+from tests.support.signing.ceremony import Ceremonies
 
 CHEAT, VICTIM = 3, 0
 

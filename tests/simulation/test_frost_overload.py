@@ -4,7 +4,7 @@ import pytest
 
 from p2p.frost import signer
 from p2p.frost.messages import SignRequest, WantNonces
-from tests.support.frost_net import Net, UnboundedSigner
+from tests.support.signing.net import Net, UnboundedSigner
 
 
 def loaded(t=4, n=5, **more):

@@ -22,7 +22,7 @@ from p2p.frost.messages import (
 from p2p.frost.nonces import MAX_PRECOMPUTED_NONCES
 from p2p.frost.signer import SigningTiming, seal_digest
 from p2p.frost.suite import Identifier
-from tests.support.frost_net import NETWORK, Net
+from tests.support.signing.net import NETWORK, Net
 
 ROOT = b"\x0a" * 32
 SIZES = [(3, 4), (4, 5), (5, 7), (11, 16)]

@@ -30,12 +30,13 @@ from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.transactions.request import Mode
-from tests.support import guard_pairs, hyperliquid
 from tests.support.cached_packages import CCXT, installed
-from tests.support.guard_pairs import SHORT, PairEnv, alerts
-from tests.support.hyperliquid import now
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
+from tests.support.exchanges import hyperliquid
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
+from tests.support.exchanges.hyperliquid import now
+from tests.support.guard import pairs as guard_pairs
+from tests.support.guard.pairs import SHORT, PairEnv, alerts
 
 pytestmark = pytest.mark.slow
 

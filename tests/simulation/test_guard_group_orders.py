@@ -16,11 +16,11 @@ from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.venues.exchanges.trading import ExchangeTrading
 from tests.support.cached_packages import CCXT, installed
-from tests.support.guard_pairs import LONG, SHORT, PairEnv, alerts
-from tests.support.hyperliquid import now
-from tests.support.owner_lives import Life
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
+from tests.support.exchanges.hyperliquid import now
+from tests.support.guard.owner_lives import Life
+from tests.support.guard.pairs import LONG, SHORT, PairEnv, alerts
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.transactions.request import Mode
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_pairs import KEEPER, LONG, LONG_KEY, SHORT, PairEnv, alerts
-from tests.support.hyperliquid import now
+from tests.support.exchanges.hyperliquid import now
+from tests.support.guard.pairs import KEEPER, LONG, LONG_KEY, SHORT, PairEnv, alerts
 
 pytestmark = pytest.mark.slow
 

@@ -4,8 +4,8 @@ import random
 
 from keeper.common.units import USD
 from keeper.guard.rescue import RescueMethod
-from tests.support.guard_chains import GUARD_SETTINGS
-from tests.support.guard_price_paths import draw, play, shares
+from tests.support.guard.chains import GUARD_SETTINGS
+from tests.support.guard.price_paths import draw, play, shares
 
 
 def test_no_position_is_lost_that_available_funds_and_routes_could_save() -> None:

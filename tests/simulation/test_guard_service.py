@@ -30,8 +30,8 @@ from keeper.transactions.request import Mode
 from keeper.venues.loans.balances import Balances
 from keeper.venues.loans.market import LendingProtocol
 from keeper.venues.loans.protocols import PlugInMarket
-from tests.support import guard_memory_chains
-from tests.support.guard_memory_chains import (
+from tests.support.guard import memory_chains as guard_memory_chains
+from tests.support.guard.memory_chains import (
     AWAY,
     EPOCH,
     GWEI,

@@ -16,7 +16,7 @@ from keeper.guard.port import NOT_CHECKED, FundingSource, Reserve
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.guard.sources.port import LoanSource, SourceOffer
-from tests.support.guard_memory_chains import AWAY, HOME, KEEPER, POOL, USDC, GuardEnv
+from tests.support.guard.memory_chains import AWAY, HOME, KEEPER, POOL, USDC, GuardEnv
 
 HELD = Call(USDC, balance_of(KEEPER))
 

@@ -13,10 +13,10 @@ from keeper.guard.margin.groups import GRACE_S
 from keeper.venues.exchanges import open_exchange
 from keeper.venues.exchanges.base import ExchangeOrder
 from tests.support.cached_packages import CCXT, installed
-from tests.support.guard_pairs import LONG, SHORT, PairEnv, wire_to
-from tests.support.hyperliquid import now
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
+from tests.support.exchanges.hyperliquid import now
+from tests.support.guard.pairs import LONG, SHORT, PairEnv, wire_to
 
 KINDS = StandInBinance, StandInBybit, StandInOkx
 each_exchange = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.kind)

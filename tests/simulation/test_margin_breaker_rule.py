@@ -26,8 +26,8 @@ from keeper.snapshot.clock import MIN_LIFETIME_S
 from keeper.snapshot.committee import approvals
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.decisions import AttachedObservation, Decision
-from tests.support.breakers import allowed
-from tests.support.clearing_model import (
+from tests.support.models.breakers import allowed
+from tests.support.models.clearing import (
     ETH,
     GENESIS_MS,
     HOUSE,

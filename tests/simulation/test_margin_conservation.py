@@ -17,8 +17,18 @@ from keeper.contracts.records import positions, vault
 from keeper.network.status.invariants import ConservationMonitor
 from keeper.network.status.vault_balances import MAX_AGE_S, READ_S
 from keeper.snapshot.clearing.conservation import LegSums, clearing_sums
-from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, ClearingEnv, trader
 from tests.support.manual_clock import ManualClock
+from tests.support.models.clearing import (
+    ETH,
+    HOUSE,
+    INSURANCE,
+    UNIT,
+    USD,
+    A,
+    B,
+    ClearingEnv,
+    trader,
+)
 
 ALICE = trader(1)
 

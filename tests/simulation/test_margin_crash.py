@@ -15,7 +15,7 @@ from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.transfer import TransferRule
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     HOUSE,

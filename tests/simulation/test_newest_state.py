@@ -21,8 +21,8 @@ from p2p.consensus.signing import EcdsaSigner, vote_hash
 from p2p.consensus.wal import Final, StoreLog
 from p2p.types import Certificate, Kind, Member, Proposal
 from p2p.wire import digest_of
-from tests.support.clearing_model import NETWORK
-from tests.support.large_states import large_state, networks, snapshot_of
+from tests.support.models.clearing import NETWORK
+from tests.support.models.large_states import large_state, networks, snapshot_of
 
 SIGNERS = [EcdsaSigner(bytes([seat + 1]) * 32) for seat in range(4)]
 MEMBERS = tuple(Member(signer.address, signer.address) for signer in SIGNERS)

@@ -6,9 +6,9 @@ Before contract version 7, the venue closes at that feed, and the owner is charg
 import pytest
 
 from keeper.contracts.releases import CURRENT_VERSION
-from tests.support.campaign_economy import HUB, LARGE
+from tests.support.campaign.economy import HUB, LARGE
+from tests.support.campaign.frozen_feed import OWNER, hedged, owner_gain
 from tests.support.contracts import USD
-from tests.support.frozen_feed import OWNER, hedged, owner_gain
 
 NOTIONAL = 450_000
 

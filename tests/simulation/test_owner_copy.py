@@ -8,7 +8,7 @@ from keeper.flows.standing.margin_table import AccountOwner
 from keeper.network.sync.owners import PAGE_CODEC, OwnerCopier
 from p2p.port import StreamProtocol
 from p2p.types import Committee, Member
-from tests.support.large_states import networks
+from tests.support.models.large_states import networks
 
 NETWORK = bytes(32)
 KEYS = [AccountOwner(PrivateKey.from_int(secret).public_key.format(), 0) for secret in (1, 2, 3)]

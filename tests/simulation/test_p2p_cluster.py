@@ -19,10 +19,10 @@ from p2p.service import ConsensusService
 from p2p.sync import Follower, HistoryServer
 from p2p.types import Certificate, Committee, Kind, Member
 from p2p.wire import encode
-from tests.support.consensus_cluster import ToyApplication
-from tests.support.memory_log import MemoryLog
-from tests.support.p2p_port_contract import id_of, ids, seed_of
-from tests.support.p2p_simulated import LinkFaults, SimulatedNetwork, SimulatedWire
+from tests.support.consensus.cluster import ToyApplication
+from tests.support.consensus.memory_log import MemoryLog
+from tests.support.peers.port_contract import id_of, ids, seed_of
+from tests.support.peers.simulated import LinkFaults, SimulatedNetwork, SimulatedWire
 
 SIZE, FOLLOWER, OUTSIDER = 4, 8, 9
 ROOTS = (bytes(32), bytes(32), bytes(32))

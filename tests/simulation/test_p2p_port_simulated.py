@@ -7,8 +7,8 @@ import trio
 from trio.testing import MockClock
 
 from p2p.port import Limits
-from tests.support.p2p_port_contract import SCENARIOS, Cluster, Node, Scenario, seed_of
-from tests.support.p2p_simulated import SimulatedNetwork, SimulatedWire
+from tests.support.peers.port_contract import SCENARIOS, Cluster, Node, Scenario, seed_of
+from tests.support.peers.simulated import SimulatedNetwork, SimulatedWire
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)

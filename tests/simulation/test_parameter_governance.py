@@ -11,7 +11,7 @@ from keeper.settings.parameters.json_format import parse, to_json
 from keeper.snapshot.committee import governance
 from keeper.snapshot.committee.approvals import approvals_in
 from keeper.snapshot.state import decode_state
-from tests.support.clearing_model import GENESIS_MS, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import GENESIS_MS, USD, A, B, ClearingEnv, trader
 
 DELAY, EXPIRY = 100, 50
 BASE = replace(

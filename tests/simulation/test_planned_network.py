@@ -9,11 +9,11 @@ from keeper.snapshot.clearing.write_off import MAX_WAIT_S
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.competition.turns import MAX_PRICE_AGE_S
 from keeper.snapshot.outstanding import AWARD_REPEAT_VIEWS, is_new_award
-from tests.support.campaign_chains import HOUR
-from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import HUB, LARGE, SMALL, played_once
-from tests.support.campaign_planned import PlannedEconomy
-from tests.support.campaign_powerful import (
+from tests.support.campaign.chains import HOUR
+from tests.support.campaign.committee import FOUNDERS
+from tests.support.campaign.economy import HUB, LARGE, SMALL, played_once
+from tests.support.campaign.planned import PlannedEconomy
+from tests.support.campaign.powerful import (
     ROUNDING,
     DepegRun,
     GovernorRun,

@@ -9,10 +9,10 @@ from keeper.snapshot import derive
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.reports.agreement import DOUBT_S, with_reports
 from keeper.snapshot.reports.answers import with_answers
-from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import HUB, LARGE, SMALL, played_once
-from tests.support.campaign_invariants import Violation
-from tests.support.campaign_reports import CONFIRMATIONS, INSURANCE, RaceRun, funded
+from tests.support.campaign.committee import FOUNDERS
+from tests.support.campaign.economy import HUB, LARGE, SMALL, played_once
+from tests.support.campaign.invariants import Violation
+from tests.support.campaign.reports import CONFIRMATIONS, INSURANCE, RaceRun, funded
 from tests.support.contracts import BTC_USD, E8, ETH_USD, USD
 
 ANN, BOB = "ann", "bob"

@@ -47,7 +47,7 @@ from keeper.transactions.signing.signer import Signer
 from policies import api
 from policies.routing import Routing, RoutingConfig
 from policies.sandbox.host import Outcome
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
+from tests.support.bridges.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
 SECRET = mnemonic_key(0)
 ME = Signer(SECRET).address

@@ -7,7 +7,7 @@ import pytest
 from keeper.contracts.records.ledger import decode
 from keeper.snapshot.clearing.pools.share_price import MAX_SAMPLES, sampled
 from keeper.snapshot.decisions import AgreedPrice
-from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, Economy, played_once
+from tests.support.campaign.economy import FAST_S, HUB, LARGE, SLOW_S, Economy, played_once
 from tests.support.contracts import ETH_USD
 
 FEES = 200

@@ -10,7 +10,7 @@ from p2p.consensus.chain import Start
 from p2p.consensus.effects import Timing
 from p2p.consensus.liveness import ViewTimeout
 from p2p.consensus.record_format import entries, pack_header, read_header
-from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, ToyApplication
+from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults, ToyApplication
 
 TIMING = Timing(0.0, tick_s=1.0, bound_s=0.15, skip_s=3.5, heartbeat_s=1.5)
 

@@ -7,7 +7,9 @@ import pytest
 
 from keeper.snapshot.derive import NO_BOOK, MissingInputs, derive
 from tests.properties import test_clearing_conservation
-from tests.support import campaign, campaign_network, clearing_model
+from tests.support.campaign import moves as campaign
+from tests.support.campaign import network as campaign_network
+from tests.support.models import clearing as clearing_model
 
 
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:

@@ -16,7 +16,7 @@ from keeper.snapshot.application import DerivationResult
 from keeper.snapshot.archive import STATE_VIEWS
 from keeper.snapshot.state import SnapshotState
 from p2p.port import StreamProtocol
-from tests.support.large_states import (
+from tests.support.models.large_states import (
     StateKeeper,
     after_deposit,
     final_block,

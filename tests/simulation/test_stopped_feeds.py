@@ -8,9 +8,9 @@ from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.clearing.pools.stopped_feeds import MAX_WAIT_S
 from keeper.snapshot.queries.account_requests import pool_requests
 from keeper.snapshot.queries.outcomes import RecentOutcomes, Refusal, RequestState
-from tests.support.campaign_chains import HOUR
-from tests.support.campaign_economy import HUB, LARGE
-from tests.support.campaign_equal_lenders import (
+from tests.support.campaign.chains import HOUR
+from tests.support.campaign.economy import HUB, LARGE
+from tests.support.campaign.equal_lenders import (
     LENT,
     TOKEN_FEED,
     TOLERANCE,

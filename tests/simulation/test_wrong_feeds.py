@@ -10,9 +10,9 @@ from keeper.network.status.breaker_text import trip_condition
 from keeper.node.monitoring.conditions import readiness
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.valuation import covers_in
-from tests.support.campaign_chains import USDC
-from tests.support.campaign_economy import HUB, LARGE, SMALL
-from tests.support.campaign_feeds import VENUES, FeedRun, trading
+from tests.support.campaign.chains import USDC
+from tests.support.campaign.economy import HUB, LARGE, SMALL
+from tests.support.campaign.feeds import VENUES, FeedRun, trading
 from tests.support.contracts import E8, ETH_USD, USD
 
 

@@ -20,7 +20,7 @@ from keeper.devnet.protocols.aave import Aave, deploy_aave
 from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.settings.home import write_settings
 from keeper.venues.deployments import section_of
-from tests.support.lending import CACHE, E8, ETHER, USD
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 
 BASE, ARBITRUM, ATTESTER = ChainId(8453), ChainId(42161), 7
 MESSENGER, TRANSMITTER = (known.table()["cctp"][name] for name in ("messenger", "transmitter"))

@@ -11,7 +11,7 @@ from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
 from tests.support.contracts import NETWORK, ContractEnv, members, voted
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 
 SIZES = ((3, 4), (5, 7), (11, 16), (21, 31))
 CONFIG = keccak(b"config")

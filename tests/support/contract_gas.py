@@ -21,7 +21,6 @@ from keeper.contracts import encode_call, leaves
 from keeper.contracts.order import filled_event
 from keeper.contracts.standby import StandbyTerms
 from tests.contracts.test_contracts_intents import order as intent_order
-from tests.support import morpho
 from tests.support.amsterdam import Machine, node_process
 from tests.support.breaker_votes import by_quorum
 from tests.support.contracts import (
@@ -60,6 +59,7 @@ from tests.support.contracts import (
     vote_quote,
     voted,
 )
+from tests.support.protocols import morpho
 
 FILLER = tuple(keccak(b"decision %d" % i) for i in range(14))
 

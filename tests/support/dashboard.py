@@ -56,7 +56,7 @@ from p2p.port import PeerView, Role
 from p2p.scoring import PeerStanding
 from p2p.types import Certificate, Committee, Kind, Member
 from policies.records.format import ReceiptEntry
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     NETWORK,
     UNIT,

@@ -38,7 +38,7 @@ from keeper.network.status.margins import MarginsRoute
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import ArchivedView
-from tests.support.clearing_model import ClearingEnv, trader
+from tests.support.models.clearing import ClearingEnv, trader
 
 KEY = keccak(b"validator")
 MAILBOX, HOOK, ROUTER, TOKEN = (bytes([number]) * 20 for number in range(1, 5))

@@ -13,10 +13,10 @@ from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.browser import Browser
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import deploy_morpho
-from tests.support.morpho_lists import morpho_lists
-from tests.support.order_setup import keeper
+from tests.support.guard.order_setup import keeper
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.morpho_lists import morpho_lists
 
 OWNER, PHONE = 1, 390
 AAVE, MORPHO = ".loan:nth-child(1)", ".loan:nth-child(2)"

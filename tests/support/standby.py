@@ -19,8 +19,7 @@ from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL, LeafKind
 from keeper.contracts.standby import LockBalance, StandbyProgress, StandbyTerms
 from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.contracts import EPOCH, NETWORK, Reverted, keep_root, members
-from tests.support.lending import ETHER, USD
-from tests.support.order_chain import (
+from tests.support.guard.order_chain import (
     ADMIN,
     CHAIN,
     DAY,
@@ -30,6 +29,7 @@ from tests.support.order_chain import (
     Deployment,
     OrderChain,
 )
+from tests.support.protocols.lending import ETHER, USD
 
 
 @contextmanager

@@ -51,7 +51,7 @@ from p2p.frost.suite import Identifier
 from p2p.types import Committee, Member, SignedObservation, block_digest
 from tests.support.anvil import chain_of
 from tests.support.contracts import compact, vote_digest
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 from tests.support.timeouts import fail_after
 
 HUB, VENUE = ChainId(31501), ChainId(31502)

@@ -13,7 +13,7 @@ from keeper.cli.main import app
 from tests.support.faults.defaults.excuses import MOVES_NO_MONEY, TESTED
 from tests.support.faults.defaults.set_ups import SET_UPS
 from tests.support.faults.defaults.user import CLOSES, RECOVERY
-from tests.support.reference_pages import below
+from tests.support.generated.reference_pages import below
 from tests.support.shared_data import ROOT, shared_path
 
 FIRST_MINUTE_MS = 1_738_547_040_000

@@ -5,7 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import contract_versions_page, parameters_page, python_pages, reference_pages
+from tests.support.generated import (
+    contract_versions_page,
+    parameters_page,
+    python_pages,
+    reference_pages,
+)
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

@@ -8,9 +8,9 @@ import pytest
 from keeper.devnet.exchanges.ledger import API_KEY, CoinListing
 from keeper.venues.exchanges import open_exchange
 from tests.support.cached_packages import CCXT, installed
-from tests.support.guard_pairs import wire_to
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.guard.pairs import wire_to
 from tests.support.shared_data import shared_path
-from tests.support.stand_in_binance import StandInBinance
 
 
 async def test_liquidation_prices_agree_with_the_recorded_ones(autojump_clock, monkeypatch):

@@ -13,8 +13,8 @@ from p2p.frost.round1 import SigningCommitments, SigningNonces, sorted_commitmen
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
 from p2p.frost.suite import SUITES, TAPROOT_SUITE, Identifier, Suite
-from tests.support.frost import deal, seeded
-from tests.support.frost_noble import Noble
+from tests.support.signing.keys import deal, seeded
+from tests.support.signing.noble import Noble
 
 pytestmark = pytest.mark.npm
 

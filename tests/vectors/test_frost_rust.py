@@ -11,9 +11,9 @@ import pytest
 from keeper.chain.bitcoin.vault import tap_tweak
 from p2p.frost.suite import SECP256K1, TAPROOT_SUITE, Suite
 from p2p.frost.tweak import tweaked_key
-from tests.support.built_peer import MissingTool
-from tests.support.frost import deal
-from tests.support.frost_rust import Json, Members, OwnMembers, RustMembers, name
+from tests.support.peers.built_peer import MissingTool
+from tests.support.signing.keys import deal
+from tests.support.signing.rust import Json, Members, OwnMembers, RustMembers, name
 
 pytestmark = pytest.mark.long
 

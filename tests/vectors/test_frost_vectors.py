@@ -16,8 +16,8 @@ from p2p.frost.round1 import SigningCommitments, SigningNonces, sorted_commitmen
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
 from p2p.frost.suite import ED25519, SECP256K1, TAPROOT_SUITE, Identifier, Suite
-from tests.support.frost import seeded
 from tests.support.shared_data import shared_path
+from tests.support.signing.keys import seeded
 
 SIGNING = [
     ("rfc-secp256k1", SECP256K1),

@@ -2,7 +2,7 @@
 
 import textwrap
 
-from tests.support.p2p_examples import examples
+from tests.support.peers.examples import examples
 from tests.support.shared_data import ROOT
 
 PAGE = ROOT / "docs" / "reference/wire-protocol.md"

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.support.order_chain import OrderChain, deploy
+from tests.support.guard.order_chain import OrderChain, deploy
 
 
 @pytest.fixture(scope="session")

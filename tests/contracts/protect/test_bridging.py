@@ -8,8 +8,7 @@ from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, HYPEREVM_DOMAI
 from keeper.guard.orders import reads
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.typed_data import digest
-from tests.support.lending import USD
-from tests.support.order_chain import (
+from tests.support.guard.order_chain import (
     DAY,
     KEEPER,
     OWNER,
@@ -21,6 +20,7 @@ from tests.support.order_chain import (
     refused,
     with_terms,
 )
+from tests.support.protocols.lending import USD
 
 pytestmark = pytest.mark.anvil
 AMOUNT = 10_000 * USD

@@ -18,8 +18,7 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.orders.typed_data import digest
 from tests.support.contracts import Reverted
-from tests.support.lending import ETHER, USD
-from tests.support.order_chain import (
+from tests.support.guard.order_chain import (
     ADMIN,
     BYSTANDER,
     FALLEN,
@@ -31,6 +30,7 @@ from tests.support.order_chain import (
     with_limits,
     with_terms,
 )
+from tests.support.protocols.lending import ETHER, USD
 
 pytestmark = pytest.mark.anvil
 VENUES = pytest.mark.parametrize("venue", ["aave", "morpho"])

@@ -21,8 +21,7 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import MAX_TEXT, digest, dumps, loads
-from tests.support.lending import USD
-from tests.support.order_chain import (
+from tests.support.guard.order_chain import (
     BYSTANDER,
     CHAIN,
     KEEPER,
@@ -33,7 +32,8 @@ from tests.support.order_chain import (
     refused,
     with_terms,
 )
-from tests.support.orders import sign
+from tests.support.guard.orders import sign
+from tests.support.protocols.lending import USD
 
 pytestmark = pytest.mark.anvil
 AMOUNT = 100 * USD

@@ -17,7 +17,7 @@ from keeper.transactions.reservations import Reservations
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSection, parse
 from tests.support.contracts import NETWORK, Reverted
-from tests.support.order_chain import CHAIN, FALLEN, KEEPER, PRICE
+from tests.support.guard.order_chain import CHAIN, FALLEN, KEEPER, PRICE
 from tests.support.standby import StandbyChain
 
 

@@ -11,8 +11,8 @@ from keeper.contracts.standby import Lock
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import RULE_SET
 from tests.support.contracts import NETWORK, keep_root
-from tests.support.lending import USD
-from tests.support.order_chain import ADMIN, CHAIN, DAY, HOSTILE, KEEPER, OWNER, STRANGER
+from tests.support.guard.order_chain import ADMIN, CHAIN, DAY, HOSTILE, KEEPER, OWNER, STRANGER
+from tests.support.protocols.lending import USD
 from tests.support.standby import StandbyChain, refused
 
 

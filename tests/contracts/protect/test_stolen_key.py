@@ -25,8 +25,7 @@ from keeper.guard.orders.model import (
     Source,
 )
 from tests.support.contracts import Reverted
-from tests.support.lending import ETHER, USD
-from tests.support.order_chain import (
+from tests.support.guard.order_chain import (
     ADMIN,
     BYSTANDER,
     CHAIN,
@@ -39,6 +38,7 @@ from tests.support.order_chain import (
     with_limits,
     with_terms,
 )
+from tests.support.protocols.lending import ETHER, USD
 
 pytestmark = pytest.mark.anvil
 VENUES, TOKENS = ("aave", "morpho"), ("usdc", "usdt", "weth")

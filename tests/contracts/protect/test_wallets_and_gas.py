@@ -12,10 +12,10 @@ from keeper.guard.orders import calls, reads
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import UNLIMITED, SignedProtectOrder
 from keeper.guard.orders.typed_data import typed_data
-from tests.support.lending import ETHER, USD, fetched
-from tests.support.order_chain import CHAIN, KEEPER, OWNER, with_terms
-from tests.support.orders import delegate_to_metamask, sign
-from tests.support.safe import deploy_safe, safe_signature
+from tests.support.guard.order_chain import CHAIN, KEEPER, OWNER, with_terms
+from tests.support.guard.orders import delegate_to_metamask, sign
+from tests.support.protocols.lending import ETHER, USD, fetched
+from tests.support.protocols.safe import deploy_safe, safe_signature
 
 pytestmark = pytest.mark.anvil
 PAGE = Path(__file__).parents[3] / "docs/reference/protection-orders.md"

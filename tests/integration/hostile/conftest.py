@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.testbed import AttackTarget
 
 
 @pytest.fixture(scope="package")

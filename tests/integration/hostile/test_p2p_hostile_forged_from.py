@@ -7,10 +7,10 @@ import trio
 
 from keeper.common.reasons import Reason
 from p2p.port import Role, Topic
-from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
-from tests.support.p2p_port_contract import id_of
-from tests.support.p2p_testbed import AttackTarget
-from tests.support.p2p_victim import HONEST
+from tests.support.peers.attacker import MESHSUB, Attacker, gossip
+from tests.support.peers.port_contract import id_of
+from tests.support.peers.testbed import AttackTarget
+from tests.support.peers.victim import HONEST
 
 pytestmark = pytest.mark.libp2p
 _number = itertools.count(1)

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from p2p.port import Role
-from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import Attacker
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 STAGES = (

@@ -5,8 +5,8 @@ import trio
 
 from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol
-from tests.support.p2p_attacker import MESHSUB, Attacker
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import MESHSUB, Attacker
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 HUGE = 50 * 1024 * 1024

@@ -8,8 +8,8 @@ import trio
 from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS
-from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import Attacker
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 

@@ -7,8 +7,8 @@ from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol, Topic
 from p2p.types import Need
 from p2p.wire import encode
-from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, message
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import MESHSUB, Attacker, gossip, message
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 

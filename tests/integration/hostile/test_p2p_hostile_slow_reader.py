@@ -5,8 +5,8 @@ import trio
 
 from p2p.port import Role, StreamProtocol
 from p2p.transport.links import PING, frame
-from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import Attacker
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 

@@ -6,8 +6,8 @@ from libp2p.pubsub.pb import rpc_pb2
 
 from keeper.common.reasons import Reason
 from p2p.port import Role
-from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, rpc
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import MESHSUB, Attacker, gossip, rpc
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 

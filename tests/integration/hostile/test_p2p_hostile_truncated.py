@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from p2p.port import Role, StreamProtocol
-from tests.support.p2p_attacker import MESHSUB, Attacker
-from tests.support.p2p_testbed import AttackTarget
+from tests.support.peers.attacker import MESHSUB, Attacker
+from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 

@@ -9,9 +9,9 @@ from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.port import StreamProtocol
 from p2p.types import Committee
 from p2p.wire import encode
-from tests.support.p2p_attacker import Attacker, message
-from tests.support.p2p_testbed import AttackTarget
-from tests.support.p2p_victim import committee
+from tests.support.peers.attacker import Attacker, message
+from tests.support.peers.testbed import AttackTarget
+from tests.support.peers.victim import committee
 
 pytestmark = pytest.mark.libp2p
 

@@ -6,7 +6,7 @@ from p2p.consensus.application import candidate_of
 from p2p.consensus.signing import vote_hash
 from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
-from tests.support.consensus_cluster import Keeper, UncheckedCore, root_of
+from tests.support.consensus.cluster import Keeper, UncheckedCore, root_of
 
 
 @dataclass

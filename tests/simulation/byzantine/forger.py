@@ -13,7 +13,7 @@ from p2p.types import (
     Vote,
 )
 from p2p.wire import digest_of
-from tests.support.consensus_cluster import Keeper
+from tests.support.consensus.cluster import Keeper
 
 
 class Forger(Keeper):

@@ -3,7 +3,7 @@
 from functools import partial
 
 from p2p.types import Message
-from tests.support.consensus_cluster import Keeper
+from tests.support.consensus.cluster import Keeper
 
 
 class Late(Keeper):

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field, replace
 
 from p2p.types import Certificate, Message, Proposal, SignedObservation, Vote
-from tests.support.consensus_cluster import Keeper
+from tests.support.consensus.cluster import Keeper
 
 _HELD = 200
 

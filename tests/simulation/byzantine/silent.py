@@ -1,7 +1,7 @@
 """A Byzantine member that receives messages but sends none."""
 
 from p2p.types import Message
-from tests.support.consensus_cluster import Keeper
+from tests.support.consensus.cluster import Keeper
 
 
 class Silent(Keeper):

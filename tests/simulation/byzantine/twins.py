@@ -6,7 +6,7 @@ from functools import partial
 from keeper.common.hashing import keccak
 from p2p.consensus.signing import sign_observation
 from p2p.types import Message
-from tests.support.consensus_cluster import Keeper, UncheckedCore
+from tests.support.consensus.cluster import Keeper, UncheckedCore
 
 
 @dataclass

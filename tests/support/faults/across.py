@@ -7,11 +7,11 @@ import trio
 
 from keeper.bridges.across.lane import DEPOSITED
 from keeper.devnet.contract_harness import Contract
-from tests.support.across_contracts import RelayData, relay_data
+from tests.support.bridges.across import RelayData, relay_data
 from tests.support.faults import clock
 from tests.support.faults.chain import WorldChain
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
-from tests.support.lending import ETHER, USD
+from tests.support.protocols.lending import ETHER, USD
 
 FILL_S = 6
 """A relayer waits for confirmations before it fills a large deposit."""

@@ -21,7 +21,7 @@ from tests.support.faults import clock
 from tests.support.faults.chain import WorldChain
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.lending import USD
+from tests.support.protocols.lending import USD
 
 ATTESTATION_S, STANDARD_S = 14, 1_140
 """Circle attests a fast transfer in 8 to 20 s, and a standard one from a rollup in 15 to 19 min."""

@@ -17,7 +17,7 @@ from tests.support.faults.catalog import OLD_ANSWER, SLOW_S, Fault
 from tests.support.faults.services import Service
 from tests.support.faults.transport import HANG_S, LATENCY_S, HttpReply
 from tests.support.faults.world import Sent, World
-from tests.support.p2p_simulated import LinkFaults, SimulatedNetwork, SimulatedWire
+from tests.support.peers.simulated import LinkFaults, SimulatedNetwork, SimulatedWire
 
 _ANSWERS: dict[str, bytes] = {
     "null": msgpack.packb(None),

@@ -40,7 +40,7 @@ from tests.support.faults.stories.orders import BridgeOrderRescue
 from tests.support.faults.story import Story
 from tests.support.faults.world import World
 from tests.support.figures import at_least, at_most, figure
-from tests.support.lending import ETHER, USD
+from tests.support.protocols.lending import ETHER, USD
 
 STARTS_S = range(40, 70, 5)
 """When an outage begins, so that it meets each phase of the guard's checks."""

@@ -25,6 +25,7 @@ from p2p.port import Limits
 from p2p.sync import Follower
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Member
+from tests.support.consensus.memory_log import MemoryLog
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.floods import peers
 from tests.support.floods.accounts import Accounts
@@ -32,7 +33,6 @@ from tests.support.floods.order_floods import orders
 from tests.support.floods.outsider import FIRST_EMPTY
 from tests.support.floods.users import FALL_S, Users
 from tests.support.floods.world import BLOCK_S, Terms
-from tests.support.memory_log import MemoryLog
 from tests.support.virtual_devnet.keepers import running_home
 
 JUNK_BLOCKS, JUNK_PER_BLOCK = 100, 10_000

@@ -16,7 +16,7 @@ from p2p.port import Limits, StreamProtocol, Topic
 from p2p.transport.gossip import read_varint
 from p2p.transport.gossip_router import SEEN_PER_ORIGIN
 from p2p.transport.hardening import NETWORK_FAULTS
-from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, rpc
+from tests.support.peers.attacker import MESHSUB, Attacker, gossip, rpc
 
 SOURCE = "127.0.0.2"
 """The address of the outsider's plain sockets."""

@@ -9,7 +9,7 @@ from functools import partial
 
 from keeper.common.units import PPM
 from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
-from tests.support.campaign_economy import HUB
+from tests.support.campaign.economy import HUB
 from tests.support.contracts import ETH_USD, USD
 from tests.support.pairs.invariant import (
     TOLERANCE,

@@ -12,8 +12,8 @@ from itertools import accumulate, product
 from random import Random
 from typing import NamedTuple
 
-from tests.support.campaign_chains import EXIT_S
-from tests.support.campaign_economy import HUB
+from tests.support.campaign.chains import EXIT_S
+from tests.support.campaign.economy import HUB
 from tests.support.contracts import USD
 from tests.support.pairs.actions import ACTIONS, Owner, Steps
 from tests.support.pairs.invariant import TOLERANCE, lent, shortfall, withdrawn_coins

@@ -17,7 +17,7 @@ from keeper.contracts.records.pool import SHARES_PER_UUSD, Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import queued_leaves
 from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
-from tests.support.campaign_economy import HUB
+from tests.support.campaign.economy import HUB
 from tests.support.contracts import ETHER, USD
 from tests.support.pairs.network import COIN_USD, DOLLAR, VENUES, WALLET_USD, WETH, PairNetwork
 from tests.support.pairs.rebates import user_of

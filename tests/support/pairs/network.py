@@ -15,10 +15,10 @@ from keeper.network.deploy.plan_parameters import MIN_GAS_MULTIPLE, SLOW_CHAIN_C
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import Decision
-from tests.support.campaign_bitcoin import Coins
-from tests.support.campaign_chains import BIG_S, EXIT_S, HOUR, USDC, Chain, Terms, deploy
-from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import CHAINS, DEPLOYED, HUB, LARGE, SLOW_S, SMALL, Economy
+from tests.support.campaign.bitcoin import Coins
+from tests.support.campaign.chains import BIG_S, EXIT_S, HOUR, USDC, Chain, Terms, deploy
+from tests.support.campaign.committee import FOUNDERS
+from tests.support.campaign.economy import CHAINS, DEPLOYED, HUB, LARGE, SLOW_S, SMALL, Economy
 from tests.support.contracts import E8, ETH_USD, ETHER, USD
 from tests.support.pairs.rebates import RebateAuctions
 from tests.support.pairs.worlds import COLLATERAL_USD, STEP_S, Event, Start, World

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid
-from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import HUB, LARGE, Economy
-from tests.support.campaign_orders import fill_order, open_order
+from tests.support.campaign.committee import FOUNDERS
+from tests.support.campaign.economy import HUB, LARGE, Economy
+from tests.support.campaign.orders import fill_order, open_order
 from tests.support.contracts import ETHER, USD
 from tests.support.pairs.worlds import COLLATERAL_USD
 

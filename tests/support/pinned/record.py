@@ -158,7 +158,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Read the file. For older contracts, change the model too; tests that need others fail."""
-    from tests.support import clearing_model  # it must import the replaced `derive`
+    from tests.support.models import clearing as clearing_model
 
     contracts, default = config.getoption("--contracts"), clearing_model.NETWORK
     _RECORDER.load(contracts)

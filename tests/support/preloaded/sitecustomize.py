@@ -4,7 +4,11 @@ import marshal
 import os
 import sys
 
-HELPERS = "tests.support.executor_crash", "tests.support.p2p_fleet", "tests.support.route_node"
+HELPERS = (
+    "tests.support.executor_crash",
+    "tests.support.peers.fleet",
+    "tests.support.bridges.route_node",
+)
 """Modules that run parts of a keeper from the checkout's root, and are forked like a command."""
 
 

@@ -42,7 +42,7 @@ from keeper.guard.orders import reads
 from keeper.guard.orders.calls import contract_address
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from tests.support.aave_vault import deploy_stata, save
+from tests.support.protocols.aave_vault import deploy_stata, save
 
 STEPS = (1900, 1800, 1700, 1650, 1610, 1580, 1550, 1520, 1490, 1460, 1430, 1400)
 """Ether prices in dollars. One rescue suffices for this fall, and the twin ends below 1."""

@@ -9,8 +9,8 @@ from keeper.chain.bitcoin.encoding import Reader
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint, Transaction, read_transaction
 from keeper.chain.rpc import RpcError
 from keeper.devnet.chains import free_port
-from tests.support.bitcoin_daemon import NETWORK, FakeDaemon
-from tests.support.bitcoin_model import outsider
+from tests.support.bitcoin.daemon import NETWORK, FakeDaemon
+from tests.support.bitcoin.model import outsider
 from tests.support.faults import clock
 from tests.support.faults.transport import HttpReply, HttpRequest
 

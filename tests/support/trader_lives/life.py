@@ -12,7 +12,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.settings import contract_versions
 from keeper.snapshot.queries.outcomes import Refusal
 from keeper.trader.intents.intent import FINAL_STATES
-from tests.support.bitcoin_daemon import NETWORK
+from tests.support.bitcoin.daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
 from tests.support.trader_lives.feeds import MAX_DELAY_S, differing_feeds
 from tests.support.trader_lives.keeper_urls import Conduct

@@ -14,7 +14,7 @@ from keeper.common.hashing import keccak
 from keeper.settings.keys import address_of
 from keeper.trader import Client, TraderIntent
 from keeper.trader.page.forms import AnyForm
-from tests.support.bitcoin_daemon import NETWORK
+from tests.support.bitcoin.daemon import NETWORK
 from tests.support.trader_lives import commands
 from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.world import World, write_private

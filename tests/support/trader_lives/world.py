@@ -35,10 +35,10 @@ from keeper.settings.parameters import Parameters
 from keeper.trader.connection.call_data import call_data
 from keeper.web.client import get_json
 from tests.support.anvil import pinned_anvil
+from tests.support.exchanges.memory_books import SECTION, memory_books
 from tests.support.faults import clock
 from tests.support.faults.transport import Connection
 from tests.support.finality_steps import ETHEREUM_STEPS
-from tests.support.memory_books import SECTION, memory_books
 from tests.support.trader_chains import deploying_version
 from tests.support.trader_lives.bitcoin import LazyDaemon
 from tests.support.trader_lives.chains import FINAL_S, LazyChain, hex_of

@@ -28,10 +28,10 @@ from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from tests.support.anvil import pinned_anvil
+from tests.support.exchanges.memory_books import SECTION, memory_books
 from tests.support.faults import clock
 from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.in_process import output_of
-from tests.support.memory_books import SECTION, memory_books
 from tests.support.trader_lives.commands import keeper_requests_in_loop
 from tests.support.virtual_devnet.rig import scratch_folder, start_of_step, virtual_keepers
 

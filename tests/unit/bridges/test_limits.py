@@ -29,7 +29,7 @@ from keeper.common.units import ChainId
 from keeper.settings import config, template
 from keeper.settings.sections import POLICY_KINDS, RoutingLimits
 from policies.routing import RoutingConfig
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
+from tests.support.bridges.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
 ME, USD, NOW = b"\x0c" * 20, 10**6, 10**9
 OUT = Crossing(HOME, AWAY, USDC)

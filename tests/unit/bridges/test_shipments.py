@@ -31,7 +31,7 @@ from keeper.common.hashing import keccak
 from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, Wei
 from keeper.route.congestion import MIN_DELIVERIES
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
+from tests.support.bridges.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
 ME, USD, NOW = b"\x0c" * 20, 10**6, 10**9
 OUT = Crossing(HOME, AWAY, USDC)

@@ -14,8 +14,8 @@ from keeper.chain.port import Log, Receipt
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
-from tests.support.guard_memory_chains import BRIDGE, CROSSING, KEEPER, MemoryBridge, word
-from tests.support.warp_chains import WarpEnv
+from tests.support.bridges.warp_chains import WarpEnv
+from tests.support.guard.memory_chains import BRIDGE, CROSSING, KEEPER, MemoryBridge, word
 
 ATTESTED_BRIDGE = MemoryBridge()
 SENT = Transfer(b"id", CROSSING, KEEPER, 99)

@@ -9,7 +9,7 @@ import typer
 from keeper.cli.common.options import Api
 from keeper.cli.main import app
 from tests.support.command_reach import Source
-from tests.support.reference_pages import below
+from tests.support.generated.reference_pages import below
 
 pytestmark = pytest.mark.slow
 OPTION = r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{-])"

@@ -16,7 +16,7 @@ from keeper.trader import Client
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.vault import balances as vault
 from keeper.trader.vault import cash_out
-from tests.support.statements import statement_of
+from tests.support.models.statements import statement_of
 
 
 def withdrawn(monkeypatch, amount, asset="USDC", balances=()):

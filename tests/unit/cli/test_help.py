@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 from keeper.cli import main
 from keeper.cli.commands import COMMANDS, SECTIONS
-from tests.support.reference_pages import below
+from tests.support.generated.reference_pages import below
 
 
 def test_the_help_lists_at_most_22_names_in_the_order_of_the_readme():

@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.flows.certified_state import account_id
 from keeper.settings import config
 from keeper.settings.promotion import promote_home
-from tests.support.clearing_model import NETWORK
+from tests.support.models.clearing import NETWORK
 
 FILE = """[node]  # mine
 mode = 'off'

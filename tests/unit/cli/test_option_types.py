@@ -12,7 +12,7 @@ from keeper.cli.common import options
 from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.options import AMOUNT, CHAIN, DURATION, HEALTH, PERCENT
 from keeper.cli.main import app
-from tests.support.reference_pages import below
+from tests.support.generated.reference_pages import below
 
 KINDS = {
     CHAIN: r"--(chain|hub) |\S+ The chain that",

@@ -20,7 +20,7 @@ from keeper.settings.sections import ChainSection, Http, NodeSection
 from keeper.venues.hyperliquid.accounts import read_all
 from keeper.venues.loans.position import TokenPosition
 from tests.support import dashboard
-from tests.support.hyperliquid import LATENCY_S, Wire
+from tests.support.exchanges.hyperliquid import LATENCY_S, Wire
 
 OWNER, SUB, AGENT = ("0x" + digits * 20 for digits in ("11", "22", "33"))
 

@@ -24,7 +24,7 @@ from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import SenderRole, TransactionRequest
 from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.margin_account import MarginAccount
-from tests.support.guard_memory_chains import GuardEnv
+from tests.support.guard.memory_chains import GuardEnv
 
 SETTINGS = GuardSettings(1_250_000, 1_600_000, 100_000 * USD)
 DEBT = TokenPosition(b"u", "USDC", 6, 10_000 * USD, 10**8)

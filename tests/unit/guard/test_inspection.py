@@ -15,7 +15,7 @@ from keeper.guard.service import Guard
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
 from keeper.transactions.request import Mode, TaskState
-from tests.support.guard_memory_chains import (
+from tests.support.guard.memory_chains import (
     AWAY,
     KEEPER,
     USDC,

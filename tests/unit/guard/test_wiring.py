@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.wiring import open_store, request_balance_refresh
-from tests.support.guard_memory_chains import SETTINGS
+from tests.support.guard.memory_chains import SETTINGS
 
 
 def test_moved_funds_change_the_version_of_another_connection_and_no_account(tmp_path):

@@ -23,7 +23,7 @@ from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.venue import MorphoVenue
 from keeper.venues.swaps.collateral_sales import Sales
-from tests.support import stub_lenders as stubs
+from tests.support.protocols import stub_lenders as stubs
 
 SPAN = 1_000
 CHAIN = ChainId(1)

@@ -10,7 +10,7 @@ from keeper.chain.rpc import endpoint_down
 from keeper.liquidator.price_pushes import PricePushes
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.lending.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, find_feeds
-from tests.support.stub_lenders import CHAIN, StubChain, words
+from tests.support.protocols.stub_lenders import CHAIN, StubChain, words
 
 PLAIN, SVR, MUTE = (bytes([n]) * 20 for n in range(50, 53))
 

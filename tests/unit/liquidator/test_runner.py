@@ -36,8 +36,8 @@ from policies.api import Act, Holding, MarketView, PlanStep, Price, Skip, Task, 
 from policies.liquidation import Liquidation
 from policies.sandbox.discovery import describe
 from policies.sandbox.host import PolicySpec
-from tests.support.policy_views import CHAIN, VENUE
-from tests.support.stub_lenders import StubChain
+from tests.support.policies.views import CHAIN, VENUE
+from tests.support.protocols.stub_lenders import StubChain
 
 WETH, USDC = symbol("WETH"), symbol("USDC")
 OWNER, ROUTER = b"\0" * 12 + b"\x07" * 20, b"\x08" * 20

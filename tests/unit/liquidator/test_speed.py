@@ -15,7 +15,7 @@ from keeper.liquidator.speed import SIGNING_STATE_S, Haste, Hastener
 from keeper.transactions.request import Status, TaskOutcome
 from keeper.transactions.sessions.session import open_session
 from keeper.venues.settings import Speed
-from tests.support.stub_lenders import DOLLAR, GWEI, WAD, StubChain
+from tests.support.protocols.stub_lenders import DOLLAR, GWEI, WAD, StubChain
 
 HEAD, PRICE = StubChain().header, 2_000 * DOLLAR
 STATE = Preflight(HEAD, Fees(GWEI, 0), 0, 0, (), (), balance=WAD)

@@ -8,7 +8,7 @@ from keeper.margin.batch import exposures
 from keeper.margin.engine import HEALTH_LIMIT, Engine, health_ppm, ratios
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import VenueParameters
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     DEVNET,
     E8,
     MARGIN,

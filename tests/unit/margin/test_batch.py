@@ -7,7 +7,7 @@ import pytest
 
 from keeper.margin import batch, positions
 from keeper.margin.columns import EQUITY, LEG_EQUITY
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     BTC,
     E8,
     ETH,

@@ -15,7 +15,7 @@ from keeper.margin.book import Book
 from keeper.margin.columns import LEG_EQUITY
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
-from tests.support import margin_books as support
+from tests.support.models import margin_books as support
 
 NAMES = [keccak(bytes([number]))[:30] + bytes([0, number % 2]) for number in range(90)]
 

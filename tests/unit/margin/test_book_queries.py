@@ -11,7 +11,7 @@ from keeper.margin.book import FEW_ACCOUNTS, Book
 from keeper.margin.columns import EQUITY, LEG_VALUE, sum_by
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.margin.exposure import exposure
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     E8,
     ETH,
     SOL,

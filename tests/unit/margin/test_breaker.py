@@ -35,8 +35,8 @@ from keeper.margin.readings import (
     Shortfall,
 )
 from keeper.settings.parameters import Parameters
-from tests.support.breakers import allowed
-from tests.support.token_bucket import NotTaken, TokenBucket
+from tests.support.models.breakers import allowed
+from tests.support.models.token_bucket import NotTaken, TokenBucket
 
 LIMITS = Parameters.devnet().breakers
 ETH = symbol("ETH-USD")

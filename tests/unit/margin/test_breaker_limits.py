@@ -15,7 +15,7 @@ from keeper.margin.breaker import (
     next_board,
     scope_text,
 )
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     DEVNET,
     ETH,
     USDC,

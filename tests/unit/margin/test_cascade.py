@@ -15,7 +15,7 @@ from keeper.margin.batch import NUMPY, PYTHON, evaluate_book
 from keeper.margin.columns import Margins
 from keeper.margin.marks import Marks, RateKey
 from keeper.settings.parameters import Parameters
-from tests.support import margin_books as support
+from tests.support.models import margin_books as support
 
 A = ChainId(31337)
 MARKETS = ("ETH-USD", "BTC-USD", "SOL-USD")

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.margin.close import closed_row
-from tests.support.round_margins import E8, ETH, marks, position
+from tests.support.models.round_margins import E8, ETH, marks, position
 
 
 @pytest.mark.parametrize(

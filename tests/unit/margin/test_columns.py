@@ -6,7 +6,7 @@ import pytest
 from keeper.margin import positions
 from keeper.margin.columns import Margins, clamp
 from keeper.margin.engine import HEALTH_LIMIT
-from tests.support.round_margins import SOL, account, book_of, collateral, position
+from tests.support.models.round_margins import SOL, account, book_of, collateral, position
 
 
 @pytest.mark.parametrize("sign", [1, -1])

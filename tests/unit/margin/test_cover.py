@@ -4,7 +4,7 @@ import pytest
 
 from keeper.margin import cover
 from keeper.settings.parameters import Parameters
-from tests.support.clearing_model import ETH, NETWORK, USD, A, B
+from tests.support.models.clearing import ETH, NETWORK, USD, A, B
 
 
 @pytest.mark.parametrize("gap", [10_000, 100_000, 500_000])

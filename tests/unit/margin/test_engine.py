@@ -7,7 +7,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.parameters import Parameters
-from tests.support.margin_books import evaluate
+from tests.support.models.margin_books import evaluate
 
 A, B = ChainId(31337), ChainId(31338)
 VAULT, PERPS = b"\x01" * 20, b"\x02" * 20

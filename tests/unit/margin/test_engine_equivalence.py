@@ -11,8 +11,8 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol
 from keeper.margin import numpy_engine, positions
 from keeper.margin.batch import NUMPY, PYTHON, evaluate_book, rates_of
-from tests.support import margin_books as support
-from tests.support.margin_books import evaluate
+from tests.support.models import margin_books as support
+from tests.support.models.margin_books import evaluate
 
 
 def columns(book, marks, engine):

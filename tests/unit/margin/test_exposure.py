@@ -3,7 +3,7 @@
 from keeper.common.legs import LegKind
 from keeper.margin import positions
 from keeper.margin.exposure import exposure
-from tests.support import margin_books as support
+from tests.support.models import margin_books as support
 
 
 def test_exposure_counts_every_unit_of_collateral_once() -> None:

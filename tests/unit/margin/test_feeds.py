@@ -13,7 +13,7 @@ from keeper.margin.feeds import (
     next_gaps,
 )
 from keeper.settings.network import Feed
-from tests.support.round_margins import DEVNET, ETH, VENUE, WETH, A, B, C
+from tests.support.models.round_margins import DEVNET, ETH, VENUE, WETH, A, B, C
 
 
 def answers(*prices):

@@ -21,7 +21,7 @@ from keeper.margin.portfolio import Scenarios
 from keeper.margin.stress import concentration
 from keeper.margin.tree import Tree
 from keeper.settings.parameters import BridgeClass, ChainParameters
-from tests.support import margin_books
+from tests.support.models import margin_books
 
 
 def test_the_time_to_act_is_the_sum_of_all_delays():

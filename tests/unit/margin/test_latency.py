@@ -7,7 +7,7 @@ import pytest
 from keeper.common.units import PPM
 from keeper.margin.latency import latency_haircut, sqrt_ceil, time_to_act
 from keeper.margin.marks import Marks, Unpriced
-from tests.support.round_margins import DEVNET, ETH, MARGIN, PRICES, A, position
+from tests.support.models.round_margins import DEVNET, ETH, MARGIN, PRICES, A, position
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 from keeper.margin.engine import Engine
 from keeper.snapshot.reports.answers import VenueChange
 from keeper.trader.account.keepers.view import KeepersView, first_liquidation_price
-from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
-from tests.support.slow_finality import SlowNetwork
+from tests.support.models.clearing import ETH, UNIT, USD, USDC, WETH, A, B, trader
+from tests.support.models.slow_finality import SlowNetwork
 
 OWNER = trader(1)
 

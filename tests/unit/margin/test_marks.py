@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.legs import LegKind
 from keeper.margin.marks import Marks
-from tests.support.round_margins import DEVNET, ETH, PRICES, VENUE, WETH, A
+from tests.support.models.round_margins import DEVNET, ETH, PRICES, VENUE, WETH, A
 
 
 def rate_of(kind, market, age_s=0):

@@ -9,8 +9,8 @@ from keeper.common.units import PPM
 from keeper.margin import numpy_engine, positions
 from keeper.margin.batch import NUMPY, PYTHON, evaluate_book, rates_of
 from keeper.margin.engine import HEALTH_LIMIT, health_ppm
-from tests.support import margin_books
-from tests.support.round_margins import (
+from tests.support.models import margin_books
+from tests.support.models.round_margins import (
     BTC,
     COIN,
     ETH,

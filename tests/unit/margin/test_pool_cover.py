@@ -10,7 +10,7 @@ from keeper.common.units import PPM
 from keeper.margin import cover
 from keeper.margin.cover import CoverLevel, PoolCover
 from keeper.settings.network import ChainSpec
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     DEVNET,
     ETH,
     MARGIN,

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.margin.portfolio import Scenarios, bridge_surcharge
-from tests.support.round_margins import MARGIN
+from tests.support.models.round_margins import MARGIN
 
 SHOCKS = ((-100_000, -200_000, 10_000), (100_000, 300_000, 0), (50_000, -50_000, -30_000))
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from keeper.margin import positions
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     ETH,
     VENUE,
     A,

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.margin.liquidation_price import liquidation_price
-from tests.support.round_margins import BTC, ETH, SOL, USDC, WETH, marks
+from tests.support.models.round_margins import BTC, ETH, SOL, USDC, WETH, marks
 
 
 @pytest.mark.parametrize(

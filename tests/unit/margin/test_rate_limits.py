@@ -4,7 +4,7 @@ import pytest
 
 from keeper.margin.rate_limits import NetOutflow
 from keeper.margin.readings import OutflowReading
-from tests.support.round_margins import DEVNET, USDC
+from tests.support.models.round_margins import DEVNET, USDC
 
 
 @pytest.mark.parametrize(

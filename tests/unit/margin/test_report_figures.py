@@ -7,7 +7,7 @@ import pytest
 from keeper.common.metrics import Metrics
 from keeper.margin.audit.plot import compact_dollars, svg
 from keeper.margin.audit.report import export, report
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     COIN,
     DEVNET,
     SOL,

@@ -10,7 +10,7 @@ from keeper.common.units import PPM
 from keeper.margin import cascade, stress
 from keeper.margin.readings import CascadeReading
 from keeper.settings.parameters import RiskGroup
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     BTC,
     COIN,
     DEVNET,

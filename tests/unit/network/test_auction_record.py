@@ -7,9 +7,9 @@ from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
 from policies.records.auction import AuctionRecord, AuctionRules
 from policies.records.format import DUTIES, ORDERS
-from tests.support import order_model
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, address, trader
-from tests.support.standby_model import StandbyEnv
+from tests.support.models import orders as order_model
+from tests.support.models.clearing import ETH, UNIT, USD, A, B, ClearingEnv, address, trader
+from tests.support.models.standby import StandbyEnv
 
 KEEPERS = tuple(bytes([50 + number]) * 20 for number in range(6))
 

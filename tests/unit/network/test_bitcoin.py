@@ -20,9 +20,9 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.types import Member
-from tests.support.clearing_model import NETWORK, A, B
-from tests.support.frost import deal
+from tests.support.models.clearing import NETWORK, A, B
 from tests.support.shared_data import ROOT
+from tests.support.signing.keys import deal
 
 PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 COINS = replace(

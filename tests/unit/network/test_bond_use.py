@@ -5,8 +5,8 @@ from keeper.network import bond_use
 from keeper.network.runners.auction.market_view import market_view
 from keeper.snapshot.competition.tasks.task import Target
 from policies import api
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, address, trader
-from tests.support.order_model import KEEPERS, OrderEnv
+from tests.support.models.clearing import ETH, UNIT, USD, A, B, address, trader
+from tests.support.models.orders import KEEPERS, OrderEnv
 
 FIRST, SECOND, THIRD = KEEPERS
 

@@ -31,7 +31,7 @@ from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState
 from keeper.snapshot.competition.reward_shares import RewardShare
 from keeper.snapshot.competition.track_records import TrackRecord
-from tests.support.clearing_model import NETWORK, USD, USDC, WETH, A, B, ClearingEnv, address
+from tests.support.models.clearing import NETWORK, USD, USDC, WETH, A, B, ClearingEnv, address
 
 OPERATOR, FILLER, ORDER = b"o" * 20, b"f" * 20, b"r" * 32
 ACCOUNT, TOKEN = NETWORK.account(OPERATOR), NETWORK.chain(A).tokens[0].address

@@ -15,7 +15,7 @@ from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
 from keeper.standalone.services import register_services
 from p2p.frost.keyfile import TEST_KDF_COST
-from tests.support.clearing_model import NETWORK, A, B
+from tests.support.models.clearing import NETWORK, A, B
 
 PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 

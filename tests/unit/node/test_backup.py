@@ -35,7 +35,7 @@ from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.signlock import SqliteSignLock
 from p2p.identity import peer_id_of
 from policies.sandbox.process import PolicySpec
-from tests.support.clearing_model import NETWORK
+from tests.support.models.clearing import NETWORK
 
 FILE = """[node]
 mode = "live"

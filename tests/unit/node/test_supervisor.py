@@ -26,8 +26,8 @@ from keeper.settings.sections import Http, NodeSection, Notify
 from keeper.standalone import node as standalone
 from keeper.standalone.services import register_services
 from keeper.web import client
-from tests.support.clearing_model import NETWORK, ClearingEnv
-from tests.support.p2p_ports import free_ports
+from tests.support.models.clearing import NETWORK, ClearingEnv
+from tests.support.peers.ports import free_ports
 
 
 def test_a_home_has_one_keeper_at_a_time(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from p2p.consensus.effects import Broadcast, Effect, Noted, Send
 from p2p.rebroadcast import REBROADCAST_DELAY_S, Rebroadcaster
 from p2p.types import NO_DIGEST, Certificate, Kind, Proposal, Vote
 from p2p.wire import digest_of
-from tests.support.consensus_cluster import make_committee
+from tests.support.consensus.cluster import make_committee
 
 COMMITTEE = make_committee(4)
 ME, SIGNATURE = 0, bytes(64)

@@ -14,7 +14,7 @@ from policies.authoring.sample_views import crash_views
 from policies.liquidation import Liquidation, LiquidationConfig
 from policies.routing import Routing, RoutingConfig
 from policies.sandbox.host import PolicyHost, PolicySpec
-from tests.support.policy_views import CHAIN, ETH, USDC, market_view, plugin
+from tests.support.policies.views import CHAIN, ETH, USDC, market_view, plugin
 
 ROOT = Path(__file__).resolve().parents[3]
 change = msgspec.structs.replace

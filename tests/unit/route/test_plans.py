@@ -16,7 +16,7 @@ from keeper.route.files import lane_to_json, swap_to_json
 from keeper.route.graph import Graph
 from keeper.route.plans import plan_of, plan_to_json, quote_of, read_plan
 from keeper.route.quote import Quote, RouteRequest, quote
-from tests.support.route_markets import END, START, small_graph
+from tests.support.bridges.route_markets import END, START, small_graph
 
 AMOUNT = 3 * 10**11
 HERE = f"{START.chain}:USDC"

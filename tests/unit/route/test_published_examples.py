@@ -12,8 +12,8 @@ from keeper.route.cfmm import OPTIMALITY_GAP, PoolMarket, Solution, evaluate, ma
 from keeper.route.conic import REGULARISATIONS, solve_conic
 from keeper.route.pools import ConcentratedPool, ConstantProduct, Problem, Range
 from keeper.route.solve import solve
-from tests.support import route_markets
-from tests.support.route_markets import arbitrage
+from tests.support.bridges import route_markets
+from tests.support.bridges.route_markets import arbitrage
 
 
 @pytest.mark.parametrize(

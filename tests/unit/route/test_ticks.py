@@ -21,7 +21,7 @@ from keeper.route.ticks import (
     sqrt_ratio,
     tick_at,
 )
-from tests.support.route_markets import HOME, START, WETH, tick_book, tick_swap
+from tests.support.bridges.route_markets import HOME, START, WETH, tick_book, tick_swap
 
 BACK = Place(HOME, WETH)
 

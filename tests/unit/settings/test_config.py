@@ -10,7 +10,7 @@ from keeper.common.units import ChainId
 from keeper.settings import config, template
 from keeper.venues.kinds import BUILT_IN, kind_of
 from keeper.venues.settings import CommonSettings
-from tests.support.configuration_page import reference
+from tests.support.generated.configuration_page import reference
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference/configuration.md"
 ENDPOINTS = {

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from keeper.common.errors import ConfigError
 from keeper.settings import network
 from keeper.settings.network import ChainSpec
-from tests.support import snapshots
+from tests.support.models import snapshots
 
 SPEC = snapshots.FIRST_SPEC.with_rule_set(1)
 FIRST_RELEASE = "a9e71e35867fdf981f58d58e2caac9e8a3c74ef5fc8eed36ab71d623304c5a9b"

@@ -9,8 +9,8 @@ from keeper.margin.cover import PoolCover
 from keeper.snapshot.clearing.valuation import COVER_KEY, encode_covers
 from keeper.snapshot.competition.state import AwardState, BrokenHedge
 from keeper.snapshot.queries.account_cover import account_cover
-from tests.support.auction_cases import award_of, task_of
-from tests.support.clearing_model import (
+from tests.support.models.auction_cases import award_of, task_of
+from tests.support.models.clearing import (
     BTC,
     ETH,
     UNIT,
@@ -18,7 +18,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     CAROL,

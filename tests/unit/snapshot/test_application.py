@@ -14,7 +14,7 @@ from keeper.snapshot.header import PAYLOAD_CODEC
 from keeper.snapshot.state import decode_state
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from p2p.types import SignedObservation
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     CHAIN,
     CONFIG,
     EchoRule,

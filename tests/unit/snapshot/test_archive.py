@@ -15,8 +15,7 @@ from keeper.snapshot.archive import HISTORY_VIEWS, Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.queries.summary import account_of, prove_account, summary
 from keeper.snapshot.seals import is_sealed
-from tests.support.shared_data import FORMAT_1
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     NETWORK,
     EchoRule,
     MemoryTables,
@@ -25,6 +24,7 @@ from tests.support.snapshots import (
     run_views,
     setting,
 )
+from tests.support.shared_data import FORMAT_1
 
 ALICE, BOB = keccak(b"alice"), keccak(b"bob")
 KEY = PrivateKey(keccak(b"the group's key"))

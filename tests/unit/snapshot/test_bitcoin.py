@@ -9,7 +9,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.bonds import BOND_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.bitcoin import capped_by_bonds, min_payment, usual_age_s
-from tests.support.bitcoin_model import CHAIN, COIN, VAULT
+from tests.support.bitcoin.model import CHAIN, COIN, VAULT
 
 HUB = ChainId(1)
 BONDS = b"\xb0" * 20

@@ -18,8 +18,8 @@ from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot import bitcoin
 from keeper.snapshot.decisions import AgreedPrice, Decision
-from tests.support.bitcoin_model import CHAIN
-from tests.support.clearing_model import (
+from tests.support.bitcoin.model import CHAIN
+from tests.support.models.clearing import (
     E8,
     UNIT,
     USD,
@@ -27,7 +27,7 @@ from tests.support.clearing_model import (
     address,
     trader,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     MEMBERS,
     NOW,
     WEI,
@@ -37,7 +37,7 @@ from tests.support.logged_context import (
     log,
     padded,
 )
-from tests.support.order_model import CURRENT
+from tests.support.models.orders import CURRENT
 
 COIN = symbol("WBTC")
 LEDGER = ChainSpec(

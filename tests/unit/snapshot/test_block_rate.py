@@ -8,7 +8,7 @@ import pytest
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clock import MIN_LIFETIME_S
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     FIRST_NETWORK,
     NETWORK,
     USD,

@@ -7,8 +7,8 @@ from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
 from keeper.settings.rules import MAX_OUTSTANDING
 from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
 from keeper.snapshot.competition.tasks.task import MAX_TASKS
-from tests.support.clearing_model import USD, A, B, fields, trader
-from tests.support.slow_finality import SlowNetwork, main_parameters, with_rates
+from tests.support.models.clearing import USD, A, B, fields, trader
+from tests.support.models.slow_finality import SlowNetwork, main_parameters, with_rates
 from tests.unit.snapshot.competition.test_bounds import CHAINS, WIDEST
 
 

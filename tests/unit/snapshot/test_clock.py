@@ -9,7 +9,7 @@ from keeper.settings.network import GENERATION_1, GENERATION_2
 from keeper.snapshot import block_rate, clock
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.marks import marks_of
-from tests.support.snapshots import CHAIN, SPEC, setting
+from tests.support.models.snapshots import CHAIN, SPEC, setting
 
 PARAMETERS = setting().parameters
 STEADY = (10, 1_000), (40, 1_070)

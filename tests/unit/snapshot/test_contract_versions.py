@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     FOURTH_NETWORK,
     NETWORK,

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.snapshot.dust import DustFilter, advance, decode, next_state, small_accounts
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     USD,
@@ -14,7 +14,7 @@ from tests.support.clearing_model import (
     WETH,
     A,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     ETHER,

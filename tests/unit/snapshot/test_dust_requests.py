@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.contracts.records import perps, vault
-from tests.support.clearing_model import USD, A, ClearingEnv, fields, trader
+from tests.support.models.clearing import USD, A, ClearingEnv, fields, trader
 
 ALICE = trader(1)
 

@@ -3,8 +3,8 @@
 import pytest
 
 from keeper.snapshot.outstanding import has_lost_request
-from tests.support.clearing_model import E8, ETH, UNIT, USD, WETH, A, B, ClearingEnv, fields
-from tests.support.clearing_scene import ALICE, BITCOIN, NOW, WBTC, Scene, token
+from tests.support.models.clearing import E8, ETH, UNIT, USD, WETH, A, B, ClearingEnv, fields
+from tests.support.models.clearing_scene import ALICE, BITCOIN, NOW, WBTC, Scene, token
 
 REQUESTED = "Vault.WithdrawRequested(bytes32,address,uint256,address,uint64)"
 

@@ -21,7 +21,7 @@ from keeper.snapshot.competition.tasks.feed_checks import unhealthy_at_all_feeds
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.feed_prices import agree_feed_prices, differing_feeds, newest_prices
 from keeper.trader.connection.feed_prices import read_prices
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     NETWORK,

@@ -8,13 +8,13 @@ from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED_TOPIC
 from keeper.snapshot import forgery
 from keeper.snapshot.forgery import Forgery, SealEffect
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     A,
     B,
     address,
     trader,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     DAY,
     EPOCH,
     HOUR,
@@ -23,7 +23,7 @@ from tests.support.logged_context import (
     log,
     padded,
 )
-from tests.support.order_model import CURRENT, USER
+from tests.support.models.orders import CURRENT, USER
 
 THIEF, VICTIM, TOKEN = trader(0), trader(1), address(A, "USDC")
 EFFECT = SealEffect(A, address(A, "Vault"), padded(1), THIEF, EPOCH, VICTIM, TOKEN, 70)

@@ -8,8 +8,8 @@ from keeper.chain.index.table import FOLDING
 from keeper.network.epoch.member import rules
 from keeper.snapshot.committee.rotation import rotation_of
 from tests.simulation.test_margin_breaker_rule import BreakerEnv
-from tests.support.clearing_model import A, ClearingEnv
-from tests.support.order_model import CURRENT
+from tests.support.models.clearing import A, ClearingEnv
+from tests.support.models.orders import CURRENT
 
 
 @pytest.mark.parametrize(("contract", "stolen"), [("Intents", (1,)), ("Standby", ())])

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.snapshot.clearing import budget
 from keeper.snapshot.clearing.outstanding import deduct_releases
-from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
+from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
 
 
 def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch):

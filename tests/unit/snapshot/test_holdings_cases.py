@@ -7,7 +7,7 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.snapshot.dust import DustFilter
 from keeper.snapshot.holdings import LegSources, changed_accounts, legs_at
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     ETH,
     USDC,
@@ -15,7 +15,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     NOW,

@@ -7,7 +7,7 @@ from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.valuation import covers_in
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     HOUSE,

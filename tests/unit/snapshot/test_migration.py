@@ -23,10 +23,10 @@ from keeper.snapshot.migration import migrate
 from keeper.snapshot.registry import RegisteredAccount, Registry
 from keeper.snapshot.state import EMPTY_STATE, RULE_SET_KEY
 from p2p.consensus.application import Candidate, NotYet, Wrong
-from tests.support import snapshots
-from tests.support.bitcoin_model import COIN, CoinEnv
-from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
-from tests.support.large_states import snapshot_of
+from tests.support.bitcoin.model import COIN, CoinEnv
+from tests.support.models import snapshots
+from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.large_states import snapshot_of
 from tests.support.shared_data import ROOT
 
 PAYMENTS = json.loads((ROOT / "tests/fixtures/payments-in-flight.json").read_text())

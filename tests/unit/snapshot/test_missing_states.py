@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
 from p2p.consensus.application import Candidate, NotYet, Valid
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     CONFIG,
     EchoRule,
     MemoryTables,

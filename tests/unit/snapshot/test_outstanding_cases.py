@@ -4,11 +4,11 @@ import pytest
 
 from keeper.contracts.leaves import BREAKER_CHANGE, CREDIT_LEAF
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     B,
 )
-from tests.support.clearing_scene import ALICE, NOW, Scene
+from tests.support.models.clearing_scene import ALICE, NOW, Scene
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from keeper.snapshot.feed_prices import (
     newest_prices,
 )
 from keeper.snapshot.prices import is_recent, spread_ppm
-from tests.support.round_margins import DEVNET, ETH, A, B
+from tests.support.models.round_margins import DEVNET, ETH, A, B
 
 NOW, BREAKER = 10_000, b"\7" * 20
 FEED = Feed(ETH, bytes(20), heartbeat_s=60, threshold_ppm=2_500)

@@ -8,7 +8,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.bounds import Queues, full_queues, in_service_order, in_turns
 from keeper.snapshot.decisions import Decision
-from tests.support.round_margins import DEVNET, A, B, C
+from tests.support.models.round_margins import DEVNET, A, B, C
 
 NETWORK = NetworkSpec(
     bytes(32),

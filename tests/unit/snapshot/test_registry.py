@@ -9,7 +9,7 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import legs_hash
 from keeper.snapshot.registry import RegisteredAccount, Registry, build_tree, register
 from keeper.snapshot.state import SnapshotState, decode_state
-from tests.support import margin_books as support
+from tests.support.models import margin_books as support
 
 
 def defined(before, legs):

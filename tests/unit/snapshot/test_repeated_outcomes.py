@@ -8,7 +8,7 @@ from keeper.contracts.leaves import BREAKER_CHANGE, CREDIT_LEAF, FLOW_OUTCOME
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.outstanding import REPEAT_VIEWS, decisions_to_repeat
-from tests.support.clearing_model import NETWORK, A, trader
+from tests.support.models.clearing import NETWORK, A, trader
 
 
 def test_an_outstanding_outcome_is_repeated():

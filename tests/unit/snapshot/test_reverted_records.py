@@ -3,7 +3,7 @@
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.snapshot.holdings import LegSources, changed_accounts
-from tests.support.clearing_model import NETWORK
+from tests.support.models.clearing import NETWORK
 
 
 def test_an_account_changes_when_a_chains_only_deposit_is_reverted():

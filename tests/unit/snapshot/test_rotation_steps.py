@@ -18,15 +18,15 @@ from keeper.snapshot.forgery import Forgery, SealEffect
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.identity import PREFIX
 from p2p.types import Member
-from tests.support import logged_context
-from tests.support.clearing_model import (
+from tests.support.models import logged_context
+from tests.support.models.clearing import (
     UNIT,
     USD,
     A,
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     BLOCK,
     DAY,
     EPOCH,
@@ -39,7 +39,7 @@ from tests.support.logged_context import (
     padded,
     tuned,
 )
-from tests.support.order_model import CURRENT
+from tests.support.models.orders import CURRENT
 
 TICK, OLD, STAKE = 2 * BLOCK, [11, 12, 13, 14], 100 * USD * WEI
 LEDGER = ChainSpec(2, (("Vault", address(2, "Vault")),), ledger="bitcoin")

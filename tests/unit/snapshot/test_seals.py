@@ -13,7 +13,7 @@ from keeper.snapshot import seals
 from keeper.snapshot.archive import MAX_REQUESTED, STATE_VIEWS, Archive
 from keeper.snapshot.queries.summary import account_of, prove_account, prove_decisions
 from keeper.snapshot.seals import SealedView, SealedViews, is_sealed, voted_view
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     NETWORK,
     EchoRule,
     MemoryTables,

@@ -20,7 +20,7 @@ from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.header import DECISIONS_CODEC, HEADER_CODEC
 from keeper.snapshot.state import SnapshotState
-from tests.support.large_states import after_deposit, large_state, name, snapshot_of
+from tests.support.models.large_states import after_deposit, large_state, name, snapshot_of
 from tests.support.shared_data import FORMAT_1
 
 

@@ -28,7 +28,7 @@ from keeper.snapshot.derive import MAX_DECISIONS, NO_BOOK, MissingInputs, derive
 from keeper.snapshot.header import Totals, cut_bytes
 from keeper.snapshot.outstanding import REPEAT_VIEWS
 from keeper.snapshot.state import has_hash
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     CHAIN,
     FIRST_SPEC,
     GENESIS_MS,

@@ -8,7 +8,7 @@ from keeper.common.crypto.merkle import MerkleTree, merkle_root
 from keeper.margin.tree import watch_leaf
 from keeper.snapshot import watch_tree as module
 from keeper.snapshot.watch_tree import watch_tree
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     SOL,
     account,
     book_of,

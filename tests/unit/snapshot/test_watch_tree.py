@@ -12,7 +12,7 @@ from keeper.margin.marks import Marks
 from keeper.margin.tree import watch_leaf
 from keeper.settings.parameters.margin import SEAL_ALL
 from keeper.snapshot.watch_tree import watch_tree
-from tests.support import margin_books as support
+from tests.support.models import margin_books as support
 
 
 @pytest.mark.parametrize("limit", [SEAL_ALL, 1_100_000])

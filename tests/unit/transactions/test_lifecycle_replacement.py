@@ -16,7 +16,7 @@ from keeper.transactions.request import (
     TaskState,
     TransactionRequest,
 )
-from tests.support.stub_lenders import CHAIN, GWEI, KEEPER, START_S, StubChain
+from tests.support.protocols.stub_lenders import CHAIN, GWEI, KEEPER, START_S, StubChain
 
 NONCE, SENT_AT, DEADLINE = 5, 100, START_S + 60
 REQUEST = TransactionRequest(b"task", CHAIN, SenderRole.URGENT, bytes(20), b"", DEADLINE, 10**17)

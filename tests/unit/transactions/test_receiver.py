@@ -10,7 +10,7 @@ from keeper.cli.main import app
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.transactions.receiver import check_receiver
 from tests.support.command_reach import Source
-from tests.support.reference_pages import below
+from tests.support.generated.reference_pages import below
 
 BASE, ARBITRUM, ETHEREUM, TO = 8453, 42161, 1, b"r" * 20
 SAFE, UNUSED, USED = ("0x6080", "0x1"), ("0x", "0x0"), ("0x", "0x3")

@@ -19,7 +19,7 @@ from keeper.transactions.progress import SenderProgress
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signed_tasks import SignedTasks
 from keeper.transactions.worker import SenderWorker
-from tests.support.stub_lenders import KEEPER, StubChain
+from tests.support.protocols.stub_lenders import KEEPER, StubChain
 from tests.unit.transactions.test_lifecycle_replacement import FACTS, FIRST, NONCE, SENT_AT, TASK
 
 

@@ -14,9 +14,9 @@ from keeper.guard.service import Guard
 from keeper.transactions.request import Mode
 from keeper.venues import gmx
 from keeper.venues.public_api import PublicApi
-from tests.support.guard_pairs import PairEnv, Venues, alerts
+from tests.support.exchanges.gmx import OUTPUTS, OWNER, oracle_answer
+from tests.support.guard.pairs import PairEnv, Venues, alerts
 from tests.support.manual_clock import TrioClock
-from tests.support.stand_in_gmx import OUTPUTS, OWNER, oracle_answer
 from tests.support.transport import json_response, replace_transport
 
 

@@ -5,7 +5,7 @@ from eth_abi.abi import encode
 
 from keeper.venues.pricing import bounded_price, usd_prices
 from keeper.venues.tokens import decode_symbol
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     DEX,
     DOLLAR,
     ORACLE,

@@ -8,7 +8,7 @@ from keeper.venues.aave_v3 import section as aave
 from keeper.venues.morpho_blue import section as morpho
 from keeper.venues.perpetual_v2.section import PerpSection
 from keeper.venues.swaps import uniswap_v3
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     BLUE,
     BOB,
     CHAIN,

@@ -14,10 +14,10 @@ from keeper.venues.hyperliquid.trading import HyperliquidTrading
 from keeper.venues.margin_account import MarginHolding
 from keeper.venues.trading import ClosureRisk, FillCause, TransferOutcome
 from tests.support.cached_packages import CCXT, installed
-from tests.support.guard_pairs import SHORT, wire_to
-from tests.support.hyperliquid import Wire, now
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
+from tests.support.exchanges.hyperliquid import Wire, now
+from tests.support.guard.pairs import SHORT, wire_to
 
 DEPTH = ("0.001", 10), ("0.004", 20)
 

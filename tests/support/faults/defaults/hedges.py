@@ -14,6 +14,7 @@ import trio
 from keeper.devnet.exchanges.ledger import KEY_FILE
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from tests.support.cached_packages import CCXT, installed
+from tests.support.exchanges.binance import StandInBinance
 from tests.support.faults import clock
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
 from tests.support.faults.defaults.loans import ADD, GO_LIVE, INIT, UNWIND, Borrower
@@ -23,8 +24,7 @@ from tests.support.faults.stories.hedges import serve_exchange, serve_hyperliqui
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.stories.order_deposits import SAVINGS, OrderDeposit
 from tests.support.faults.world import World
-from tests.support.lending import ETHER, USD
-from tests.support.stand_in_binance import StandInBinance
+from tests.support.protocols.lending import ETHER, USD
 
 RESERVE = 0.1
 """The share of a leg's value that the tutorial advises as the reserve."""

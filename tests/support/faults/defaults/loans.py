@@ -23,7 +23,7 @@ from tests.support.faults.lives.market import (
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World
-from tests.support.lending import ETHER, USD
+from tests.support.protocols.lending import ETHER, USD
 
 FUNDS = 250_000
 """The dollars that the borrower has beside the loan."""

@@ -21,7 +21,7 @@ from tests.support.faults.stories.duty import THRESHOLD, OnDuty
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World
 from tests.support.in_process import exit_status, run_client
-from tests.support.lending import E8, ETHER, USD
+from tests.support.protocols.lending import E8, ETHER, USD
 
 BUDGET = 10_000
 """The guide's example. It advises an own keeper above $15,000."""

@@ -46,7 +46,7 @@ from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.loans import CALM_PRICE
 from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.world import World
-from tests.support.lending import ETHER
+from tests.support.protocols.lending import ETHER
 
 EVENTS = 5
 LONG_EVERY = 10

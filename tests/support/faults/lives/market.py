@@ -25,11 +25,11 @@ from tests.support.faults.stories.loans import CALM_PRICE, OWNER, raw
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, E8, ETHER, USD
-from tests.support.morpho import PARAMS, deploy_morpho
-from tests.support.morpho_lists import morpho_lists
-from tests.support.orders import deploy_protect, deploy_stata
-from tests.support.price_oracles import morpho_oracle
+from tests.support.guard.orders import deploy_protect, deploy_stata
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD
+from tests.support.protocols.morpho import PARAMS, deploy_morpho
+from tests.support.protocols.morpho_lists import morpho_lists
+from tests.support.protocols.price_oracles import morpho_oracle
 
 AAVE, MORPHO = VENUES = "Aave", "Morpho"
 WALLET, VAULT, REMOTE = PLACES = "the wallet on Base", "the vault", "the wallet on Arbitrum"

@@ -11,7 +11,7 @@ from keeper.guard.orders.funding.published import SCAN_S
 from tests.support.faults.checker import RECOVERY_S
 from tests.support.faults.lives.life import STOP_HEALTHS, Life
 from tests.support.faults.lives.market import AAVE
-from tests.support.lending import ETHER
+from tests.support.protocols.lending import ETHER
 
 TIMINGS = 20
 """So many consecutive seeds spread the publication evenly over the time between two scans."""

@@ -17,13 +17,13 @@ from keeper.common.units import PPM
 from keeper.devnet.exchanges.ledger import StandInAccount
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid.exchange import StandInExchange
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
 from tests.support.faults import clock
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.stories.hedges import OWNER, PRICE, add_hyperliquid, create_home
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
 
 FIRST, SECOND, SLICE = 14, 12, 18_000
 """The coins at each of two venues, and the dollars of a slice."""

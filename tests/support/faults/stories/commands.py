@@ -27,9 +27,11 @@ from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.venues import gmx
 from keeper.venues.deployments import section_of
-from tests.support import stand_in_gmx
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
+from tests.support.exchanges import gmx as stand_in_gmx
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
 from tests.support.faults import clock
 from tests.support.faults.blocking import run_blocking
 from tests.support.faults.catalog import ANY
@@ -41,11 +43,9 @@ from tests.support.faults.stories.hedges import OWNER, PRICE
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import json_reply
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import deploy_morpho
-from tests.support.morpho_lists import morpho_lists
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.morpho_lists import morpho_lists
 
 REPEAT_S = 30.0
 TOLERANCE = 1e-4

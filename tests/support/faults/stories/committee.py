@@ -43,7 +43,7 @@ from tests.support.faults.services import Endpoint
 from tests.support.faults.stories.member import DEPOSIT, EPOCH, Member, _hex
 from tests.support.faults.transport import HttpReply, HttpRequest
 from tests.support.faults.world import World
-from tests.support.p2p_simulated import LinkFaults, SimulatedNetwork
+from tests.support.peers.simulated import LinkFaults, SimulatedNetwork
 
 BIDDER_ACCOUNTS = range(4, 8)
 VIEWS_AHEAD, REVEALS = 2, "reveals/1"

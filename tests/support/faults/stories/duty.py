@@ -35,7 +35,7 @@ from tests.support.faults.stories.member import (
 )
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, E8, ETHER, USD
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 
 CALM_PRICE, CRASH_PRICE = 2_000, 1_575
 COLLATERAL, DEBT, THRESHOLD = 10, 12_000, 0.83

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from keeper.contracts import standby
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
-from tests.support.aave_borrowers import compiled
 from tests.support.faults import clock
 from tests.support.faults.catalog import Event
 from tests.support.faults.stories.duty import (
@@ -27,9 +26,10 @@ from tests.support.faults.stories.duty import (
 from tests.support.faults.stories.member import _hex
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import PAR, deploy_morpho
-from tests.support.price_oracles import morpho_oracle
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import PAR, deploy_morpho
+from tests.support.protocols.price_oracles import morpho_oracle
 
 VAULT_SOURCE = (Path(__file__).parents[3] / "contracts/hostile/FakeVault.vy").read_text()
 SMALL_BUDGET, LEFT = 3_000, 4_000

@@ -25,6 +25,8 @@ from keeper.settings import config, keys
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from tests.support.cached_packages import CCXT, installed
+from tests.support.exchanges.binance import StandInBinance
+from tests.support.exchanges.bybit import StandInBybit
 from tests.support.faults import clock
 from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event, Fault
@@ -35,8 +37,6 @@ from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.stand_in_binance import StandInBinance
-from tests.support.stand_in_bybit import StandInBybit
 
 TRADER = Account.from_key("0x" + "11" * 32)
 OWNER = TRADER.address.lower()

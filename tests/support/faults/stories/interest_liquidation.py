@@ -8,7 +8,7 @@ from keeper.devnet.protocols.aave import RATES
 from tests.support.faults.stories.liquidations import AaveLiquidation
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World
-from tests.support.lending import ETHER, USD
+from tests.support.protocols.lending import ETHER, USD
 
 RIVAL_S = 3
 """A rival liquidates a loan this long after it can be liquidated."""

@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from tests.support.exchanges.binance import StandInBinance
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.checker import FALSE_GREEN_S
@@ -21,7 +22,6 @@ from tests.support.faults.stories.hedges import OWNER, PRICE, SIZE, create_home
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.stand_in_binance import StandInBinance
 
 MARGIN, MOVE, RATE = 16_000, 0.125, 0.012
 """The short's margin, the rise that leaves it 2 % from liquidation, and its maintenance rate."""

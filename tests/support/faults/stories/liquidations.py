@@ -20,7 +20,6 @@ import trio
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.venues import close_contract
 from keeper.venues.deployments import section_of
-from tests.support.aave_borrowers import compiled
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.faults import node_faults
@@ -32,10 +31,11 @@ from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.story import SENDING, Story, Truth
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, E8, ETHER, USD, lending
-from tests.support.morpho import deploy_morpho
-from tests.support.price_oracles import morpho_oracle
-from tests.support.stand_in_tokens import SHARE
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD, lending
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.price_oracles import morpho_oracle
+from tests.support.protocols.stand_in_tokens import SHARE
 
 COLLATERAL, CALM_PRICE, CRASH_PRICE = 10 * ETHER, 2_000, 1_890
 MAX_LOSS_USD = 5

@@ -26,7 +26,7 @@ from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
-from tests.support.lending import E8, ETHER, USD
+from tests.support.protocols.lending import E8, ETHER, USD
 
 COLLATERAL, DEBT, THRESHOLD = 50, 60_000, 0.83
 """Ether, dollars, and the liquidation threshold."""

@@ -10,7 +10,7 @@ from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.loans import CALM_PRICE, DEBT, LocalRescue, raw
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.lending import USD
+from tests.support.protocols.lending import USD
 
 LOW_PRICE = 1_400
 _LIQUIDATE = "liquidationCall(address,address,address,uint256,bool)"

@@ -10,8 +10,8 @@ from keeper.devnet.contract_harness import MAX_UINT, automining
 from keeper.guard.orders.model import BridgeKind, BridgeOrder, Funds, Loan, Terms
 from keeper.settings.home import write_settings
 from keeper.venues.deployments import section_of
-from tests.support.across_contracts import spoke
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.bridges.across import spoke
 from tests.support.faults.across import FILL_S, AcrossRelayer
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.relay import Relay
@@ -20,9 +20,9 @@ from tests.support.faults.stories.loans import CALM_PRICE, COLLATERAL, THRESHOLD
 from tests.support.faults.stories.orders import BridgeOrderRescue, SaleOrderRescue
 from tests.support.faults.story import SENDING, Truth
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import PAR, PARAMS, deploy_morpho
-from tests.support.price_oracles import morpho_oracle
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import PAR, PARAMS, deploy_morpho
+from tests.support.protocols.price_oracles import morpho_oracle
 
 RELAYER = 5
 """The index of a funded account."""

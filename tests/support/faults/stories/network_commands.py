@@ -40,7 +40,7 @@ from tests.support.faults.stories.member import RULES, _hex
 from tests.support.faults.stories.owner_commands import REPEAT_S, invoke
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
-from tests.support.frost_ceremony import Ceremonies
+from tests.support.signing.ceremony import Ceremonies
 
 HUB, ANVIL_FINAL_BLOCKS = ChainId(FIRST_CHAIN), 64
 _DENIAL = re.compile(

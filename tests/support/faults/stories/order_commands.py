@@ -9,17 +9,17 @@ from keeper.guard.orders.model import ProtectionOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
-from tests.support.aave_borrowers import compiled
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults import clock
 from tests.support.faults.services import Service
 from tests.support.faults.stories.owner_commands import OwnerCommands, Step
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.morpho import deploy_morpho
-from tests.support.morpho_lists import morpho_lists
-from tests.support.orders import deploy_stata
-from tests.support.stand_in_tokens import VAULT_V2
+from tests.support.guard.orders import deploy_stata
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.morpho_lists import morpho_lists
+from tests.support.protocols.stand_in_tokens import VAULT_V2
 
 LOANS = 2
 _FUNDS = ("on Base: $7,000", "on Base: $5,000", "USDC on Arbitrum One: $9,000")

@@ -26,8 +26,8 @@ from tests.support.faults.stories.loans import OWNER, raw
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.lending import USD
-from tests.support.orders import deploy_protect
+from tests.support.guard.orders import deploy_protect
+from tests.support.protocols.lending import USD
 
 MARGIN, SAVINGS = 9_000, 50_000
 """Dollars at Hyperliquid and on Arbitrum."""

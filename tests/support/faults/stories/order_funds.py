@@ -27,9 +27,8 @@ from keeper.guard.orders.model import (
 from keeper.guard.orders.typed_data import typed_data
 from keeper.settings.home import write_settings
 from keeper.venues.swaps.uniswap_v4 import DEPLOYMENTS, NATIVE, TICK_SPACINGS
-from tests.support.aave_borrowers import compiled
-from tests.support.across_contracts import deploy_across
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.bridges.across import deploy_across
 from tests.support.faults.across import FILL_S
 from tests.support.faults.alerted import AlertedFault, between
 from tests.support.faults.lasting import LastingFault
@@ -48,12 +47,13 @@ from tests.support.faults.stories.unwind import ABOVE, POOL_ETHER, Unwind
 from tests.support.faults.story import Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, E8, ETHER, USD
-from tests.support.order_terms import LIMITS, repayment, terms_of
-from tests.support.orders import delegate_to_metamask, sign
-from tests.support.safe import deploy_safe, safe_signature
-from tests.support.stand_in_tokens import SHARE, VAULT_V2
-from tests.support.uniswap_v4 import SWAP, deploy_uniswap_v4
+from tests.support.guard.order_terms import LIMITS, repayment, terms_of
+from tests.support.guard.orders import delegate_to_metamask, sign
+from tests.support.protocols.aave_borrowers import compiled
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD
+from tests.support.protocols.safe import deploy_safe, safe_signature
+from tests.support.protocols.stand_in_tokens import SHARE, VAULT_V2
+from tests.support.protocols.uniswap_v4 import SWAP, deploy_uniswap_v4
 
 BORROWERS = {"vault": 4, "swap": 5, "ether": 6, "stop": 7}
 V4_BORROWERS = {"swap": 5, "sale": 6, "unwind": 7}

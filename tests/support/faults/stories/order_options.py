@@ -12,7 +12,7 @@ from tests.support.base_arbitrum_chains import BASE
 from tests.support.browser_wallet import signer
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.stories.owner_commands import AAVE, OwnerCommands, Step
-from tests.support.lending import CACHE, ETHER, USD
+from tests.support.protocols.lending import CACHE, ETHER, USD
 
 
 class UnwindCommands(OwnerCommands):

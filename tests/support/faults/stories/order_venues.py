@@ -17,7 +17,7 @@ from tests.support.faults.stories.order_deposits import MARGIN, SAVINGS
 from tests.support.faults.stories.order_options import UnwindCommands
 from tests.support.faults.stories.owner_commands import OwnerCommands, Step
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
-from tests.support.lending import USD
+from tests.support.protocols.lending import USD
 
 
 def _reply(status: int, answer: object) -> HttpReply:

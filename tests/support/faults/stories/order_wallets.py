@@ -10,9 +10,9 @@ from tests.support.faults.owner import SafeWallet
 from tests.support.faults.stories.owner_commands import AAVE, OwnerCommands, Step
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.lending import USD
-from tests.support.orders import deploy_protect
-from tests.support.safe import deploy_safe
+from tests.support.guard.orders import deploy_protect
+from tests.support.protocols.lending import USD
+from tests.support.protocols.safe import deploy_safe
 
 
 class OrderPage(OwnerCommands):

@@ -41,7 +41,6 @@ from keeper.guard.orders.model import (
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
-from tests.support.aave_vault import save
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.faults import clock
 from tests.support.faults.alerted import AlertedFault
@@ -63,9 +62,10 @@ from tests.support.faults.stories.loans import (
 from tests.support.faults.stories.unwind import ABOVE, SLIP, Unwind
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.lending import ETHER, USD
-from tests.support.order_terms import LIMITS, UNTIL, raw, repayment, terms_of
-from tests.support.orders import deploy_protect, deploy_stata, sign
+from tests.support.guard.order_terms import LIMITS, UNTIL, raw, repayment, terms_of
+from tests.support.guard.orders import deploy_protect, deploy_stata, sign
+from tests.support.protocols.aave_vault import save
+from tests.support.protocols.lending import ETHER, USD
 
 SAVER, OTHER_KEEPER = 3, 4
 """Indexes of the chain's funded accounts."""

@@ -39,9 +39,9 @@ from tests.support.faults.stories.loans import OWNER, raw
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpRequest, json_reply
 from tests.support.faults.world import World
+from tests.support.guard.orders import delegate_to_metamask
 from tests.support.in_process import USAGE_STATUS, run_command
-from tests.support.lending import ETHER, USD
-from tests.support.orders import delegate_to_metamask
+from tests.support.protocols.lending import ETHER, USD
 
 REPEAT_S = 15.0
 AAVE = "--venue=aave_v3@base"

@@ -17,8 +17,8 @@ from tests.support.faults.chain import BASE_RULES
 from tests.support.faults.stories.loans import RESCUE_GAS, raw
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, ETHER, USD
-from tests.support.venus import WAD, artifacts, deploy_venus, installed_example
+from tests.support.protocols.lending import CACHE, ETHER, USD
+from tests.support.protocols.venus import WAD, artifacts, deploy_venus, installed_example
 
 COLLATERAL, DEBT, THRESHOLD = 10, 12_000, 0.8
 """Ether, dollars, and the liquidation threshold."""

@@ -27,9 +27,9 @@ from tests.support.faults.story import Truth
 from tests.support.faults.transport import LATENCY_S, HttpRequest
 from tests.support.faults.websocket import WebSocketEndpoint
 from tests.support.faults.world import World
-from tests.support.lending import E8, ETHER, USD
-from tests.support.price_oracles import feed_proxy
-from tests.support.uniswap_v4 import SWAP, deploy_uniswap_v4
+from tests.support.protocols.lending import E8, ETHER, USD
+from tests.support.protocols.price_oracles import feed_proxy
+from tests.support.protocols.uniswap_v4 import SWAP, deploy_uniswap_v4
 
 LOST_GAS_USD = 50
 """One liquidation's highest possible fee fits this limit, and a few reverts use it up."""

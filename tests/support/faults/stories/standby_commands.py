@@ -36,7 +36,6 @@ from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.queries.objects import KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader.connection.session import hex_of
-from tests.support.aave_vault import deploy_stata, save
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.contracts import NETWORK, voted
@@ -48,8 +47,9 @@ from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.in_process import run_client
-from tests.support.lending import CACHE, E8, ETHER, USD
-from tests.support.morpho import deploy_morpho
+from tests.support.protocols.aave_vault import deploy_stata, save
+from tests.support.protocols.lending import CACHE, E8, ETHER, USD
+from tests.support.protocols.morpho import deploy_morpho
 from tests.support.trader_chains import HUB, VENUE, deploy_network
 
 REPEAT_S = 30.0

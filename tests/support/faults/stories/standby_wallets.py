@@ -28,8 +28,8 @@ from tests.support.faults.stories.standby_commands import (
 )
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.lending import USD
-from tests.support.safe import deploy_safe
+from tests.support.protocols.lending import USD
+from tests.support.protocols.safe import deploy_safe
 
 RESEND_S = 4.0
 _EXECUTE_TYPES = "address,uint256,bytes,uint8,uint256,uint256,uint256,address,address,bytes"

@@ -12,12 +12,12 @@ import trio
 
 from keeper.contracts.triggers import Side, Trigger, set_call
 from keeper.devnet import launch
+from tests.support.exchanges.memory_books import SECTION, memory_books
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.member import MARKET, Member, _hex
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.memory_books import SECTION, memory_books
 
 STOPS_PPM = (998_000, 500_000)
 FALLEN_PPM = 997_000

@@ -21,7 +21,7 @@ from tests.support.faults.stories.loans import (
 )
 from tests.support.faults.story import SENDING
 from tests.support.faults.world import World
-from tests.support.lending import CACHE, ETHER, USD
+from tests.support.protocols.lending import CACHE, ETHER, USD
 
 POOL_ETHER = 3_000
 """The sale moves a pool of this depth by half of the order's allowance."""

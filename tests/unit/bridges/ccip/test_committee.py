@@ -24,7 +24,7 @@ from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, Timestamp, Wei
 from keeper.settings.keys import address_of
-from tests.support.ccip_lane import HERE, LANE, MESSAGE, THERE, TOKENS, sent_log, told
+from tests.support.bridges.ccip_lane import HERE, LANE, MESSAGE, THERE, TOKENS, sent_log, told
 
 KEYS = tuple(keccak(bytes([place])) for place in range(4))
 COMMITTEE = VerifierCommittee(b"KEEP", tuple(sorted(map(address_of, KEYS))), 3)

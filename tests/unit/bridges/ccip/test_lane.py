@@ -16,7 +16,7 @@ from keeper.common.abi import decode_output, word
 from keeper.common.hashing import keccak
 from keeper.route.graph import fault_of
 from keeper.settings.parameters import BridgeClass
-from tests.support.ccip_lane import (
+from tests.support.bridges.ccip_lane import (
     BLOCK,
     COMMITTEE,
     HERE,

@@ -14,8 +14,8 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.rpc import RpcError, endpoint_down
 from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
-from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, daemon_at, mined
-from tests.support.bitcoin_vault import COINS, HUB, Hub
+from tests.support.bitcoin.daemon import NETWORK, FakeDaemon, daemon_at, mined
+from tests.support.bitcoin.vault import COINS, HUB, Hub
 
 YEAR = 52_560
 

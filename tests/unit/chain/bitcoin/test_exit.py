@@ -7,7 +7,7 @@ from keeper.chain.bitcoin.exit import MAX_INPUTS, exit_transaction, parse_descri
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
 from keeper.chain.bitcoin.vault import leaf_hash, vault_address
-from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS
+from tests.support.bitcoin.model import ACCOUNTS, COIN, KEYS
 
 SECRET = b"\x07" * 32
 OWNER = PrivateKey(SECRET).public_key.format()[1:]

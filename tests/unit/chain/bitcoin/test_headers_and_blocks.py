@@ -18,7 +18,7 @@ from keeper.chain.bitcoin.headers import (
 )
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
-from tests.support.frost import seeded
+from tests.support.signing.keys import seeded
 
 EASY = NETWORKS["bitcoin-regtest"]
 NOW = 2_000_000_000

@@ -7,7 +7,7 @@ from keeper.chain.bitcoin.ledger import HELD_TOPIC, INPUT_VSIZE, SPEND_VSIZE, Ne
 from keeper.chain.bitcoin.transactions import RBF_SEQUENCE, BitcoinOutput, Input, Transaction
 from keeper.chain.bitcoin.vault import EXIT_AFTER
 from keeper.contracts.records.events import LEAF_USED_TOPIC
-from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, VAULT, CoinEnv
+from tests.support.bitcoin.model import ACCOUNTS, COIN, KEYS, VAULT, CoinEnv
 
 DAY = 86_400
 LEAF = b"\x1e" * 32

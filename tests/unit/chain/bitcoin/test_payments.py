@@ -13,8 +13,8 @@ from keeper.chain.bitcoin.transactions import Transaction
 from keeper.common.storage.store import Store
 from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
-from tests.support.bitcoin_fee_rise import blocks_until_mined
-from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
+from tests.support.bitcoin.fee_rise import blocks_until_mined
+from tests.support.bitcoin.model import ACCOUNTS, COIN, KEYS, CoinEnv
 
 PAYEE = b"\x99" * 20
 LEAF, OTHER = b"\x01" * 32, b"\x02" * 32

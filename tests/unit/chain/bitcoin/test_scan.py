@@ -10,8 +10,8 @@ from keeper.chain.bitcoin import scan
 from keeper.chain.bitcoin.headers import BitcoinHeader
 from keeper.chain.bitcoin.ledger import BitcoinLedger, NewKey, NewOwner, WithdrawalRequest
 from keeper.common.storage.store import Store
-from tests.support.bitcoin_daemon import NETWORK, mined
-from tests.support.bitcoin_model import ACCOUNTS, CHAIN, COIN, KEYS, LTC, OWNERS, VAULT, CoinEnv
+from tests.support.bitcoin.daemon import NETWORK, mined
+from tests.support.bitcoin.model import ACCOUNTS, CHAIN, COIN, KEYS, LTC, OWNERS, VAULT, CoinEnv
 
 
 def test_a_restart_replays_only_the_newest_blocks(monkeypatch):

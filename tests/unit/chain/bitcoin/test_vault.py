@@ -26,7 +26,7 @@ from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.tweak import tweaked_group, tweaked_share
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 
 BITCOIN = NETWORKS["bitcoin"]
 OWNER = PrivateKey(bytes(31) + b"\x07")

@@ -22,7 +22,7 @@ from keeper.contracts.records.terminal_events import HEADER_TOPICS
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
 from tests.properties import test_clearing_conservation
-from tests.support.clearing_model import ClearingEnv, trader
+from tests.support.models.clearing import ClearingEnv, trader
 
 CHAIN, VAULT = ChainId(7), b"\xaa" * 20
 SPEC = ChainSpec(CHAIN, (("Vault", VAULT),), folds=True)

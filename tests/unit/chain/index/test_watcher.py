@@ -29,7 +29,7 @@ from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
-from tests.support.p2p_fleet import committee_of, seed_of
+from tests.support.peers.fleet import committee_of, seed_of
 
 CHAIN = ChainId(7)
 FEED = Feed(symbol("ETH-USD"), b"\xfe" * 20)

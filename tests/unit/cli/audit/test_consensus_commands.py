@@ -30,8 +30,8 @@ from p2p.consensus.voting import Evidence
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.participation import Participation
 from p2p.types import NO_DIGEST, Certificate, Committee, Heartbeat, Kind, Member, Vote
-from tests.support.consensus_cluster import ToyApplication
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.cluster import ToyApplication
+from tests.support.consensus.memory_log import MemoryLog
 
 SIGNERS = tuple(EcdsaSigner(keccak(b"cli %d" % i)) for i in range(4))
 COMMITTEE = Committee(

@@ -16,7 +16,7 @@ from keeper.snapshot.archive import Archive
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.endings import AwardEnded, Ending
 from policies.records.income import IncomeKind, income_in
-from tests.support.order_model import OrderEnv
+from tests.support.models.orders import OrderEnv
 
 ME, RIVAL, TASK, USD = b"m" * 20, b"r" * 20, b"\xab" * 32, 10**6
 

@@ -12,7 +12,7 @@ from keeper.guard.planner import Shortage
 from keeper.guard.protection import ProtectionState
 from keeper.guard.status import OrderAdvice
 from keeper.venues.loans.trigger import VOLATILE_RULE
-from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
+from tests.support.guard.memory_chains import AWAY, HOME, GuardEnv
 from tests.unit.guard.planner.test_plan import HERE, decide, loan
 
 

@@ -17,7 +17,7 @@ from keeper.network.epoch.own_approvals import FILE, LIFETIME_S, OwnApprovals
 from keeper.settings import home as homes
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.committee import approvals
-from tests.support.clearing_model import ETH, NETWORK, A, B
+from tests.support.models.clearing import ETH, NETWORK, A, B
 
 KEEPER = b"\x12" * 20
 

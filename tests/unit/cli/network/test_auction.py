@@ -21,7 +21,7 @@ from p2p.consensus.journal import Journal
 from p2p.consensus.wal import StoreLog
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.folder import RecordFolder
-from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 ALICE = trader(1)
 KEEPER = b"\x33" * 20

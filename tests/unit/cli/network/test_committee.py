@@ -15,8 +15,8 @@ from keeper.common.units import ChainId
 from keeper.network.epoch.ceremony import load_share, save_share
 from keeper.settings import config, home
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
-from tests.support.committee_keys import KeyedCommittee
-from tests.support.frost_ceremony import Ceremonies
+from tests.support.signing.ceremony import Ceremonies
+from tests.support.signing.committee_keys import KeyedCommittee
 
 NAMES = ("share-1.key", "recovery-1.bin", "group-1.bin")
 

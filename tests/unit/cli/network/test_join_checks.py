@@ -11,7 +11,7 @@ from keeper.cli.network import join
 from keeper.node import supervisor
 from keeper.node.doctor import home as checks
 from keeper.settings import config
-from tests.support.clearing_model import NETWORK
+from tests.support.models.clearing import NETWORK
 
 PEER = "/ip4/127.0.0.1/tcp/4002/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
 INIT = [

@@ -16,7 +16,7 @@ from keeper.common.storage.store import Store
 from keeper.common.timing.clock import CLOCK
 from keeper.route.congestion import MIN_DELIVERIES
 from keeper.settings import config, template
-from tests.support.warp_chains import AWAY, HOME, USDC, WarpEnv
+from tests.support.bridges.warp_chains import AWAY, HOME, USDC, WarpEnv
 
 
 def test_the_table_has_the_measured_latency_and_a_late_transfer(tmp_path, monkeypatch):

@@ -23,8 +23,8 @@ from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from keeper.trader.connection.session import Connection
-from tests.support.bitcoin_model import ACCOUNTS, COMMITTEE, KEYS, CoinEnv
-from tests.support.bitcoin_model import CHAIN as CHAIN_OF_ENV
+from tests.support.bitcoin.model import ACCOUNTS, COMMITTEE, KEYS, CoinEnv
+from tests.support.bitcoin.model import CHAIN as CHAIN_OF_ENV
 
 HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
 SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()), rule_set=RULE_SET)

@@ -14,7 +14,7 @@ from keeper.cli.trade import solvency as standing
 from keeper.contracts import selector
 from keeper.flows.standing import margin_table
 from keeper.flows.standing.margin_table import json_parts
-from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
+from tests.support.models.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"
 

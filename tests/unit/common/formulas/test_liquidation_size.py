@@ -13,7 +13,7 @@ from keeper.common.formulas.liquidation_size import (
     size_position,
 )
 from keeper.common.units import PPM
-from tests.support.round_margins import DEVNET
+from tests.support.models.round_margins import DEVNET
 
 LIMITS = replace(DEVNET.liquidation, full_value=2_000, dust_value=1_000)
 

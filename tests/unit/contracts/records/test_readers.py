@@ -16,7 +16,7 @@ from keeper.contracts.calls import step_call
 from keeper.contracts.records import awards, bonds, perps, vault
 from keeper.contracts.records.ledger import LossLedger, PendingTransfer, decode
 from keeper.contracts.records.positions import accounts, unsettled
-from tests.support.clearing_model import ETH, NETWORK, USDC, A, B, address, trader
+from tests.support.models.clearing import ETH, NETWORK, USDC, A, B, address, trader
 
 ALICE, BOB = trader(1), trader(2)
 SPEC_A, SPEC_B = NETWORK.chain(A), NETWORK.chain(B)

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from keeper.contracts.records import perps
 from keeper.contracts.records.request_index import CACHED_VERSIONS, per_piece
-from tests.support.clearing_model import NETWORK, B, ModelChain, trader
+from tests.support.models.clearing import NETWORK, B, ModelChain, trader
 
 REQUESTED = "CreditRequested(bytes32,uint256,uint64)"
 GRANTED = "CreditSet(bytes32,uint256,uint64,uint64)"

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.devnet.drill import network
-from tests.support.clearing_model import NETWORK
+from tests.support.models.clearing import NETWORK
 
 
 async def test_a_network_with_a_utxo_chain_is_refused(tmp_path):

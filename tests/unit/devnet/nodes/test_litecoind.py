@@ -7,7 +7,7 @@ import pytest
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.devnet.nodes.litecoind import mine_blocks, run_litecoind
-from tests.support.bitcoin_vault import require_litecoind
+from tests.support.bitcoin.vault import require_litecoind
 
 
 class Daemon:

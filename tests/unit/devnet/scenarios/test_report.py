@@ -13,7 +13,7 @@ from keeper.devnet.scenarios.report import (
     shock_to_claim,
     tick_to_final,
 )
-from tests.support.clearing_model import NETWORK, B
+from tests.support.models.clearing import NETWORK, B
 
 
 def test_a_revert_is_explained_only_by_the_end_of_its_own_task():

@@ -24,7 +24,7 @@ from keeper.flows.standing.file import (
 )
 from keeper.flows.standing.margin_table import AccountOwner, candidates, json_parts, parse_table
 from keeper.flows.standing.statement import SolvencyStatement, typed_data
-from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
+from tests.support.models.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 SECRET = keccak(b"random bytes")
 CLAIM = SolvencyStatement(NETWORK, VIEW, 250_000, 130, "A Lender", keccak(SECRET))

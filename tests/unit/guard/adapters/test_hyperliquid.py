@@ -14,9 +14,9 @@ from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import with_action
 from keeper.guard.rescue import Rescue, RescueMethod
-from tests.support import guard_pairs
-from tests.support.guard_pairs import KEEPER, SHORT, PairEnv
-from tests.support.hyperliquid import EPOCH, Wire, now
+from tests.support.exchanges.hyperliquid import EPOCH, Wire, now
+from tests.support.guard import pairs as guard_pairs
+from tests.support.guard.pairs import KEEPER, SHORT, PairEnv
 
 USER, AGENT = "0x" + "22" * 20, "0x" + "33" * 20
 DAY_MS = 86_400_000

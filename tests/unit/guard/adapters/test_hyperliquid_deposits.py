@@ -37,10 +37,10 @@ from keeper.guard.orders.model import (
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
 from keeper.venues.loans.balances import Balances, ChainFunds
-from tests.support.guard_pairs import SHORT, PairEnv
-from tests.support.hyperliquid import now
+from tests.support.exchanges.hyperliquid import now
+from tests.support.guard.pairs import SHORT, PairEnv
 from tests.support.manual_clock import ManualClock
-from tests.support.stub_lenders import ALICE, GWEI, KEEPER, ROUTER, USDC_TOKEN, WAD
+from tests.support.protocols.stub_lenders import ALICE, GWEI, KEEPER, ROUTER, USDC_TOKEN, WAD
 
 BASE, USER = 8453, "0x" + ALICE.hex()
 ACCOUNT = GuardedAccount(ALICE, "hyperliquid", GuardSettings(0, 0, 10**12))

@@ -10,7 +10,7 @@ from keeper.guard.adapters.hyperliquid_isolated import retained_by_cross
 from keeper.guard.margin.state import MarginState
 from keeper.venues.hyperliquid.accounts import PORTFOLIO, UNIFIED, UserState
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_pairs import KEEPER, LONG, SHORT, PairEnv
+from tests.support.guard.pairs import KEEPER, LONG, SHORT, PairEnv
 
 
 @pytest.mark.slow

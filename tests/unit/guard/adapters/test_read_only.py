@@ -13,8 +13,8 @@ from keeper.guard.adapters.read_only import LighterVenue
 from keeper.guard.dashboard.alerts import AccountConditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.web.transport import HttpResponse
-from tests.support.guard_pairs import SHORT, PairEnv, alerts
-from tests.support.hyperliquid import now
+from tests.support.exchanges.hyperliquid import now
+from tests.support.guard.pairs import SHORT, PairEnv, alerts
 from tests.support.transport import path_of, replace_transport
 
 

@@ -11,7 +11,7 @@ from keeper.guard.drafts import draft_of
 from keeper.guard.planner import Action, PlannedAccount
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.monitoring.alert_tracker import AlertResolved
-from tests.support.guard_memory_chains import GuardEnv
+from tests.support.guard.memory_chains import GuardEnv
 from tests.unit.guard.planner.test_plan import DEBT, FLOOR, SELL, loan
 
 

@@ -21,7 +21,7 @@ from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
 from keeper.venues.loans.balances import Balances, ChainFunds
-from tests.support.guard_memory_chains import (
+from tests.support.guard.memory_chains import (
     AWAY,
     BRIDGE,
     CROSSING,

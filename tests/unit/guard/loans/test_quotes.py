@@ -9,8 +9,8 @@ from keeper.bridges.port import BridgeRead
 from keeper.bridges.quotes import RouteQuote
 from keeper.bridges.services import ServiceQuote
 from keeper.chain.port import Call
-from tests.support.guard_memory_chains import AWAY, BRIDGE, KEEPER, TERMS, USDC, MemoryBridge
-from tests.support.loan_sources import SourceEnv
+from tests.support.guard.loan_sources import SourceEnv
+from tests.support.guard.memory_chains import AWAY, BRIDGE, KEEPER, TERMS, USDC, MemoryBridge
 
 PAUSED = Call(BRIDGE, b"paused")
 

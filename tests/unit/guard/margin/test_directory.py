@@ -11,7 +11,7 @@ from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import AccountReading, VenueReading
 from keeper.node.doctor.finding import Grade
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_pairs import SHORT, PairEnv, alerts
+from tests.support.guard.pairs import SHORT, PairEnv, alerts
 
 
 class WatchOnly(MarginVenue):

@@ -21,8 +21,8 @@ from keeper.node.doctor.finding import Grade
 from keeper.transactions.request import Mode
 from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_memory_chains import AWAY, USDC, GuardEnv
-from tests.support.guard_pairs import LONG, PairEnv
+from tests.support.guard.memory_chains import AWAY, USDC, GuardEnv
+from tests.support.guard.pairs import LONG, PairEnv
 
 
 async def test_reports_name_the_venue_and_the_direction(autojump_clock):

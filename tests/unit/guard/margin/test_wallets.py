@@ -8,7 +8,7 @@ import trio
 
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.margin.wallets import WalletWatch
-from tests.support.hyperliquid import now
+from tests.support.exchanges.hyperliquid import now
 
 
 @pytest.mark.parametrize(("age_s", "reads"), [(0, 60), (3_600, 1)])

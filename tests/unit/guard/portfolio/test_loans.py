@@ -6,7 +6,7 @@ import pytest
 
 from keeper.guard.portfolio.loans import read_loans
 from keeper.venues.underlyings import underlying_of
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     ALICE,
     BLUE,
     BOB,

@@ -16,7 +16,7 @@ from keeper.venues.hyperliquid import accounts as hyperliquid
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.margin_account import ZERO, MarginAccount
 from tests.support.cached_packages import CCXT, installed
-from tests.support.stand_in_binance import StandInBinance
+from tests.support.exchanges.binance import StandInBinance
 from tests.support.transport import json_response
 
 OWNER = "0x" + "11" * 20

@@ -9,7 +9,7 @@ from keeper.guard.orders.typed_data import contract_address
 from keeper.guard.setup import swap_routes
 from keeper.guard.setup.advice import AccountNeed
 from keeper.venues.loans.position import TokenPosition
-from tests.support.stub_lenders import DEX, StubChain, StubUniswap, Token
+from tests.support.protocols.stub_lenders import DEX, StubChain, StubUniswap, Token
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import held, token
 

@@ -25,7 +25,7 @@ from keeper.standalone.holdings import _prepaid_delivery
 from keeper.venues.loans.balances import ChainFunds
 from keeper.venues.loans.gas_reserve import GasNeed
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.loan_sources import SourceEnv
+from tests.support.guard.loan_sources import SourceEnv
 from tests.unit.bridges.test_quotes import BASE, ME, chain_of, service
 from tests.unit.guard.planner.test_plan import AUTOMATIC, FAR, HERE, RICH, SELL, loan
 

@@ -13,8 +13,8 @@ from keeper.guard.sources.own_bridge import OwnBridge
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.venues.loans.balances import KEPT_S
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.guard_memory_chains import AWAY, HOME, SETTINGS, TERMS, USDC, MemoryBridge
-from tests.support.loan_sources import SourceEnv
+from tests.support.guard.loan_sources import SourceEnv
+from tests.support.guard.memory_chains import AWAY, HOME, SETTINGS, TERMS, USDC, MemoryBridge
 
 DEBT = TokenPosition(USDC, "USDC", 6, 10**9, 10**8)
 POSITION = Position(bytes(20), HOME, 1_200_000, (DEBT,), ())

@@ -11,8 +11,8 @@ from keeper.common.units import USD
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.transactions.reservations import Reservation, TokenUse
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.guard_memory_chains import GWEI, HOME, POOL, USDC
-from tests.support.loan_sources import SourceEnv
+from tests.support.guard.loan_sources import SourceEnv
+from tests.support.guard.memory_chains import GWEI, HOME, POOL, USDC
 
 DEBT = TokenPosition(USDC, "USDC", 6, 1_000 * USD, 10**8)
 POSITION = Position(bytes(20), HOME, 1_050_000, (DEBT,), (), 50_000)

@@ -18,8 +18,8 @@ from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.routes import SaleOffer
 from keeper.venues.loans.aave_v3 import AaveMarket
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.guard_memory_chains import HOME, POOL, USDC, WETH
-from tests.support.loan_sources import SourceEnv
+from tests.support.guard.loan_sources import SourceEnv
+from tests.support.guard.memory_chains import HOME, POOL, USDC, WETH
 
 WAD = 10**18
 ORDER = UnwindOrder(bytes(20), WETH, USDC, 1_100_000, 1_302_000, 100, 2**40, 2, 10**12)

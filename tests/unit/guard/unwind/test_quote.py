@@ -14,7 +14,7 @@ from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.routes import SaleAttempt
 from keeper.venues.close_contract import sandbox_address
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     ALICE,
     BOB,
     CHAIN,

@@ -12,7 +12,7 @@ from keeper.guard.unwind.order import UNLIMITED, SignedOrder, UnwindOrder, helpe
 from keeper.guard.unwind.signing import read_signing_inputs
 from keeper.transactions.signing.signer import Signer
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     CHAIN,
     DOLLAR,
     POOL,

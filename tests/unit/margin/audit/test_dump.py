@@ -8,7 +8,7 @@ from keeper.common.units import PPM
 from keeper.margin.audit import dump
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
-from tests.support.round_margins import (
+from tests.support.models.round_margins import (
     DEVNET,
     ETH,
     MARGIN,

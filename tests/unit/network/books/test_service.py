@@ -10,8 +10,8 @@ from keeper.common.units import symbol
 from keeper.devnet.services import stand_in_books
 from keeper.network.books.service import Books, medians
 from keeper.settings.sections import BOOK_EXCHANGES, Quotes
+from tests.support.exchanges.memory_books import SETTINGS, memory_books
 from tests.support.manual_clock import TrioClock
-from tests.support.memory_books import SETTINGS, memory_books
 
 E8 = 10**8
 ETH, ODD = symbol("ETH-USD"), symbol("ODD-USD")

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.cli.network import parameters
 from keeper.settings.parameters.json_format import to_json
-from tests.support.statements import PARAMETERS
+from tests.support.models.statements import PARAMETERS
 
 
 def test_a_proposal_warns_of_each_value_that_a_contract_keeps(monkeypatch, tmp_path):

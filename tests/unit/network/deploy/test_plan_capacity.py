@@ -10,8 +10,8 @@ from keeper.network.deploy import network_plan, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify import plan as checks
-from tests.support.clearing_model import NETWORK
-from tests.support.slow_finality import planned_parameters
+from tests.support.models.clearing import NETWORK
+from tests.support.models.slow_finality import planned_parameters
 
 ETHEREUM, BASE, ARBITRUM = 1, 8453, 42_161
 BLOCK_MS = {ETHEREUM: 12_000, BASE: 2_000, ARBITRUM: 250}

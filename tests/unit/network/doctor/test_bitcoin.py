@@ -11,8 +11,8 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.network.doctor.bitcoin import check_daemons
 from keeper.node.doctor.finding import Grade, failure
-from tests.support.bitcoin_daemon import NETWORK
-from tests.support.bitcoin_vault import COINS
+from tests.support.bitcoin.daemon import NETWORK
+from tests.support.bitcoin.vault import COINS
 
 SPEC = replace(COINS, ledger="bitcoin-regtest")
 SYNCED = {"headers": 9, "blocks": 9}

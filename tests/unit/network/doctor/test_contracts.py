@@ -18,7 +18,7 @@ from keeper.network.doctor.contracts import (
 )
 from keeper.settings.network import Feed
 from keeper.snapshot.clearing.outflow import token_scope
-from tests.support.order_model import CURRENT
+from tests.support.models.orders import CURRENT
 
 
 def test_the_published_delays_and_the_hourly_limit_are_shown():

@@ -10,7 +10,7 @@ from keeper.network.doctor.feeds import check_feeds, check_tokens
 from keeper.node.doctor.finding import Grade
 from keeper.settings.network import Feed, Token
 from keeper.settings.parameters import Parameters
-from tests.support.clearing_model import NETWORK, A, B
+from tests.support.models.clearing import NETWORK, A, B
 
 
 @pytest.mark.parametrize(("dollars", "warnings"), [(1, 0), (3_000, 1)])

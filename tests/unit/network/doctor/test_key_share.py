@@ -11,7 +11,7 @@ from keeper.node.doctor.finding import Grade
 from keeper.settings.keys import Keys, identity_of
 from keeper.settings.network import ChainSpec
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
-from tests.support.frost_ceremony import Ceremonies
+from tests.support.signing.ceremony import Ceremonies
 
 OPERATOR = bytes(range(1, 33))
 KEYS = Keys(OPERATOR, identity_of(OPERATOR))

@@ -11,7 +11,7 @@ from keeper.network.runners.hedging.reader import NO_VENUE
 from keeper.node.doctor.finding import Grade
 from keeper.settings import config, template
 from keeper.settings.editing import change_settings
-from tests.support.warp_chains import ENDS, HOME, WarpEnv
+from tests.support.bridges.warp_chains import ENDS, HOME, WarpEnv
 
 NETWORK = WarpEnv().network
 KEYS = SimpleNamespace(address=b"\x0c" * 20)

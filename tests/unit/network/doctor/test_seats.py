@@ -8,8 +8,8 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.network.doctor.seats import check_seats
 from keeper.node.doctor.finding import Grade
 from keeper.settings.parameters import Parameters
-from tests.support.clearing_model import NETWORK, A, B
 from tests.support.contracts import ETHER, build_env, members
+from tests.support.models.clearing import NETWORK, A, B
 
 
 async def test_the_members_bonds_are_read_from_the_hub():

@@ -15,7 +15,7 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Status, TaskOutcome
-from tests.support.snapshots import CHAIN, SPEC, VAULT
+from tests.support.models.snapshots import CHAIN, SPEC, VAULT
 
 ME, OTHER = b"m" * 20, b"o" * 20
 

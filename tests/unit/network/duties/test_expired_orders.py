@@ -11,7 +11,7 @@ from keeper.contracts.records import perps
 from keeper.network.duties.due_calls.payouts import unexplained_reserves
 from keeper.network.duties.head_logs import IN_USE_S
 from tests.support.due_calls import StubWatcher
-from tests.support.quote_model import terms_of
+from tests.support.models.quotes import terms_of
 from tests.unit.network.duties.test_order_floods import pass_time
 from tests.unit.network.duties.test_trigger_duty import (
     FEE,

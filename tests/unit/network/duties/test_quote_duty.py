@@ -15,9 +15,9 @@ from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
 from keeper.network.duties.due_calls.venue import OVER_BUDGET
 from keeper.network.duties.quotes.stakes import quoted_chains
 from keeper.transactions.profiles import UNPRICED_WEI
-from tests.support.quote_lives import BLOCK_S, FILL_FEE, QuoteLife
-from tests.support.quote_model import ETH_USD, HEARTBEAT_S, PRICE_E8, SETTING, START, VENUE_SPEC
-from tests.support.snapshots import CHAIN
+from tests.support.models.quote_lives import BLOCK_S, FILL_FEE, QuoteLife
+from tests.support.models.quotes import ETH_USD, HEARTBEAT_S, PRICE_E8, SETTING, START, VENUE_SPEC
+from tests.support.models.snapshots import CHAIN
 
 GWEI = 10**9
 

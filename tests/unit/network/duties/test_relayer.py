@@ -33,8 +33,8 @@ from keeper.snapshot.seals import SealedView
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
-from tests.support.memory_log import MemoryLog
-from tests.support.snapshots import CHAIN, SPEC, VAULT, setting
+from tests.support.consensus.memory_log import MemoryLog
+from tests.support.models.snapshots import CHAIN, SPEC, VAULT, setting
 
 
 class CountingArchive(Archive):

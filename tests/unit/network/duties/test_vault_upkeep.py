@@ -24,8 +24,8 @@ from keeper.snapshot.clearing.veto import _CODEC
 from keeper.snapshot.committee.governance import STATE_KEY, GovernanceState
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import genesis
-from tests.support.clearing_model import NETWORK, USD, USDC, A, B, ClearingEnv, address
 from tests.support.due_calls import StubChain, run_member
+from tests.support.models.clearing import NETWORK, USD, USDC, A, B, ClearingEnv, address
 
 READY, VAULT = 1_000, address(A, "Vault")
 TOKEN = next(one.address for one in NETWORK.chain(A).tokens if one.asset == USDC)

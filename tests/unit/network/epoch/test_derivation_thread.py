@@ -14,7 +14,7 @@ from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.derive import MissingInputs
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
-from tests.support.snapshots import (
+from tests.support.models.snapshots import (
     CONFIG,
     EchoRule,
     MemoryTables,

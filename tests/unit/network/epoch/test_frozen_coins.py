@@ -7,7 +7,7 @@ from keeper.common.storage.store import Store
 from keeper.network.epoch.frozen_coins import frozen_coins
 from keeper.node.earlier_home import mark_restored
 from keeper.transactions.bitcoin_lock import BitcoinLock
-from tests.support.bitcoin_model import CHAIN, COIN, CoinEnv
+from tests.support.bitcoin.model import CHAIN, COIN, CoinEnv
 
 
 def test_exactly_the_coins_that_the_lock_refuses_are_named(tmp_path):

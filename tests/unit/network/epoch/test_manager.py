@@ -13,8 +13,8 @@ from keeper.network.epoch.ceremony import terms_of
 from keeper.network.epoch.manager import EpochManager
 from p2p.identity import peer_id_text
 from p2p.types import Member
-from tests.support.clearing_model import NETWORK
-from tests.support.frost_ceremony import Ceremonies
+from tests.support.models.clearing import NETWORK
+from tests.support.signing.ceremony import Ceremonies
 
 SPEC = replace(NETWORK, committee_size=4)
 

@@ -10,7 +10,7 @@ import trio
 from keeper.network.epoch import member
 from keeper.node.monitoring.restarts import RESTART_S, Restarter
 from keeper.snapshot.derive import NO_BOOK
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import ETH, UNIT, USD, A, B, ClearingEnv, trader
 
 
 async def test_a_failing_duty_is_restarted_and_consensus_continues(monkeypatch, autojump_clock):

@@ -17,7 +17,7 @@ from keeper.snapshot.state import EMPTY_STATE
 from p2p.consensus.journal import Journal
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
-from tests.support.snapshots import SPEC
+from tests.support.models.snapshots import SPEC
 
 MINE = Keys(b"\1" * 32, b"\2" * 32)
 

@@ -21,9 +21,9 @@ from keeper.network.status.key_checks import KeyConditions
 from keeper.node.backed_up import mark_backed_up, records_in
 from keeper.snapshot.committee.rotation import NAME, Rotation
 from p2p.consensus.journal import Journal
-from tests.support.clearing_model import NETWORK, A, B, address
-from tests.support.committee_keys import KeyedCommittee
 from tests.support.conditions import alerts
+from tests.support.models.clearing import NETWORK, A, B, address
+from tests.support.signing.committee_keys import KeyedCommittee
 
 READY_AT = 1_800_000_000
 

@@ -7,7 +7,7 @@ from keeper.chain.index.observation import ObservationBody, SeenBook, SeenHead, 
 from keeper.network.epoch.rest import AWAKE_TICKS, Rest, rest_ticks
 from p2p.consensus.effects import Timing
 from p2p.types import Proposal
-from tests.support.consensus_cluster import Cluster, Keeper
+from tests.support.consensus.cluster import Cluster, Keeper
 
 PERIOD = rest_ticks(1_000)
 MARKET, ROOT = b"m" * 32, b"r" * 32

@@ -17,8 +17,8 @@ from keeper.network.epoch.resume_request import ResumeRequest, take_answer, writ
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from p2p.consensus.effects import Timing
-from tests.support.clearing_model import NETWORK
-from tests.support.large_states import large_state, snapshot_of
+from tests.support.models.clearing import NETWORK
+from tests.support.models.large_states import large_state, snapshot_of
 
 CHAIN, OTHER = NETWORK.chains[:2]
 VIEW, TRANSFER_BLOCK = 7, 50

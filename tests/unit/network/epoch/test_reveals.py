@@ -13,8 +13,8 @@ from keeper.common.reasons import Reason
 from keeper.network.epoch.reveals import MAX_FETCHED, PAUSE_S, TIMEOUT_S, RevealExchange
 from p2p.consensus.application import Proposed, Valid
 from p2p.identity import peer_id_of
-from tests.support.p2p_simulated import SimulatedNetwork, SimulatedWire
-from tests.support.snapshots import EchoRule, application, body, signed
+from tests.support.models.snapshots import EchoRule, application, body, signed
+from tests.support.peers.simulated import SimulatedNetwork, SimulatedWire
 from tests.unit.snapshot.test_application import candidate_of, env
 
 BIDS = [b"bid %d" % number for number in range(4)]

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.network.epoch.share_check import INVALID_FOR_S, ShareCheck
-from tests.support.committee_keys import KeyedCommittee
+from tests.support.signing.committee_keys import KeyedCommittee
 
 
 @pytest.fixture

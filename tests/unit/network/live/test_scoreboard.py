@@ -23,7 +23,7 @@ from keeper.node.income.ledger import IncomeLedger
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BOND,
     ETH,
     NETWORK,
@@ -38,8 +38,8 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
-from tests.support.order_model import CURRENT, KEEPERS, OUTSIDER, OrderEnv, payee
-from tests.support.standby_model import StandbyEnv
+from tests.support.models.orders import CURRENT, KEEPERS, OUTSIDER, OrderEnv, payee
+from tests.support.models.standby import StandbyEnv
 
 FIRST, SECOND, THIRD = KEEPERS
 

@@ -12,7 +12,7 @@ from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Committee, Kind, Member, Proposal, SignedObservation
 from p2p.wire import digest_of
-from tests.support.clearing_model import NETWORK, ClearingEnv
+from tests.support.models.clearing import NETWORK, ClearingEnv
 
 ADDRESSES = [bytes([100 + seat]) * 20 for seat in range(4)]
 COMMITTEE = Committee(NETWORK.id, 1, tuple(Member(one, one) for one in ADDRESSES), bytes(32))

@@ -20,9 +20,9 @@ from keeper.network.runners.skips import HINDERED_S
 from keeper.settings.keys import address_of
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import Act, PlanStep, Skip, Wide
-from tests.support.clearing_model import USD, A, ClearingEnv
-from tests.support.scripted_policy import ScriptedPolicy, complete_round
-from tests.support.stub_lenders import StubChain
+from tests.support.models.clearing import USD, A, ClearingEnv
+from tests.support.policies.scripted_policy import ScriptedPolicy, complete_round
+from tests.support.protocols.stub_lenders import StubChain
 
 CHAIN, VENUE, MARKET, ACCOUNT = ChainId(7), b"\x70" * 20, b"ETH-USD".ljust(32, b"\0"), b"\x11" * 32
 SPEC = SimpleNamespace(id=CHAIN, contract=lambda _name: VENUE)

@@ -12,8 +12,8 @@ from keeper.network.runners.deleverage import DeleverageRunner
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Mode, Status, TaskOutcome, TransactionRequest
 from policies.api import Act, PlanStep, Wide
-from tests.support.clearing_model import NETWORK, B
-from tests.support.scripted_policy import ScriptedPolicy, complete_round
+from tests.support.models.clearing import NETWORK, B
+from tests.support.policies.scripted_policy import ScriptedPolicy, complete_round
 
 ETH = symbol("ETH-USD")
 

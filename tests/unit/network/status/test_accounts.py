@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 from keeper.common.units import PPM
 from keeper.network.status.accounts import NetworkAccounts
-from tests.support.clearing_model import ETH, INSURANCE, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import ETH, INSURANCE, USD, A, B, ClearingEnv, trader
 
 COIN = 10**8
 

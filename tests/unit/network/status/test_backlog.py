@@ -14,9 +14,9 @@ from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
 from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import B, fields
 from tests.support.manual_clock import ManualClock
-from tests.support.slow_finality import SlowNetwork, main_parameters
+from tests.support.models.clearing import B, fields
+from tests.support.models.slow_finality import SlowNetwork, main_parameters
 
 FINAL_S = 120
 

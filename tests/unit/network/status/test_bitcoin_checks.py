@@ -3,7 +3,7 @@
 from keeper.chain.bitcoin.ledger import NewKey
 from keeper.network.status.bitcoin_checks import MOVE_S, coin_conditions
 from keeper.node.monitoring.conditions import alerts_of
-from tests.support.bitcoin_model import CHAIN, COIN, HUB, KEYS, CoinEnv
+from tests.support.bitcoin.model import CHAIN, COIN, HUB, KEYS, CoinEnv
 
 
 def alerts(env, epoch_age_s):

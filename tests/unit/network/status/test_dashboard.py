@@ -9,9 +9,9 @@ from keeper.common.condition import bad
 from keeper.margin.breaker import TripRule
 from keeper.network.status.breaker_text import RULE_NAMES, subject_text
 from p2p.types import Certificate, Kind
-from tests.support.clearing_model import HOUSE, USD, B
 from tests.support.conditions import Reports
 from tests.support.dashboard import NOW, DashboardFixture
+from tests.support.models.clearing import HOUSE, USD, B
 
 AT_RISK = "3 of 4 members agree. If one more fails, consensus loses its quorum."
 

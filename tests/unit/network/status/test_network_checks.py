@@ -27,9 +27,9 @@ from keeper.snapshot.committee.rotation import Rotation
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.member import ChosenReport
 from keeper.snapshot.state import OutdatedError
-from tests.support.clearing_model import NETWORK, A
 from tests.support.conditions import alerts
 from tests.support.dashboard import DashboardFixture
+from tests.support.models.clearing import NETWORK, A
 
 
 def kinds(page: DashboardFixture, seconds: float) -> set[str]:

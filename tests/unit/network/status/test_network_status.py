@@ -14,9 +14,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
 from keeper.network.status import network_status
 from keeper.node.services import Services
-from tests.support.bitcoin_daemon import FakeDaemon, mined
-from tests.support.bitcoin_vault import COINS, HUB, Hub
-from tests.support.clearing_model import NETWORK, A
+from tests.support.bitcoin.daemon import FakeDaemon, mined
+from tests.support.bitcoin.vault import COINS, HUB, Hub
+from tests.support.models.clearing import NETWORK, A
 
 
 class StallingDaemon(FakeDaemon):

@@ -19,8 +19,8 @@ from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC, BALANCE_TOPIC
 from keeper.flows.standing.margin_table import AccountOwner, address_of
 from keeper.network.status.owner_keys import OwnerKeyStore
 from keeper.settings.network import account_id
-from tests.support.sealed_accounts import trader
-from tests.support.snapshots import CHAIN, SPEC, VAULT
+from tests.support.models.sealed_accounts import trader
+from tests.support.models.snapshots import CHAIN, SPEC, VAULT
 
 TO = "0x" + "11" * 20
 ACCESS = [{"address": TO, "storageKeys": ["0x" + "22" * 32]}]

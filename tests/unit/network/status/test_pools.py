@@ -1,7 +1,7 @@
 """The pools that a keeper reports."""
 
 from keeper.network.status.pools import pool_statuses
-from tests.support.clearing_model import HOUSE, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import HOUSE, USD, A, B, ClearingEnv, trader
 
 
 def test_only_a_named_account_gets_its_share_of_a_pool():

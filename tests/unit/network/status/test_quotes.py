@@ -19,8 +19,8 @@ from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.derive import genesis
 from keeper.snapshot.quotes.rule import STATE_KEY
 from keeper.snapshot.seals import SealedView
-from tests.support.quote_model import PRICE_E8, SETTING, START, VENUE, QuoteModel, due_order
-from tests.support.snapshots import CHAIN
+from tests.support.models.quotes import PRICE_E8, SETTING, START, VENUE, QuoteModel, due_order
+from tests.support.models.snapshots import CHAIN
 
 ORDER = due_order(1, 300_000)
 QUERY = f"chain={CHAIN}&id=0x{ORDER.account.hex()}"

@@ -8,7 +8,7 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.network.status.risk import RiskReporter
-from tests.support.clearing_model import ClearingEnv
+from tests.support.models.clearing import ClearingEnv
 
 
 @pytest.mark.parametrize(("takes_s", "pause_s"), [(0, 10), (1, 25), (20, 60)])

@@ -8,8 +8,8 @@ from keeper.network.status.pending_work import waiting_withdrawals
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.snapshot.forgery import BLOCK_RELEASES_S
 from keeper.snapshot.queries.outcomes import blocked_text
-from tests.support.clearing_model import USD, A, ClearingEnv, trader
-from tests.support.order_model import CURRENT
+from tests.support.models.clearing import USD, A, ClearingEnv, trader
+from tests.support.models.orders import CURRENT
 
 ALICE = trader(1)
 

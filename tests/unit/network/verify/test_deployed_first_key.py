@@ -2,7 +2,7 @@
 
 from keeper.network.verify.deployed import FIRST_KEY, deployed_risks
 from keeper.network.verify.founder import key_text
-from tests.support.clearing_model import NETWORK
+from tests.support.models.clearing import NETWORK
 
 
 def test_an_unchecked_key_fails_also_without_a_list() -> None:

@@ -9,7 +9,7 @@ from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify.plan import check_pins
-from tests.support.bitcoin_daemon import daemon_at
+from tests.support.bitcoin.daemon import daemon_at
 
 ADDRESS = "0x" + "03" * 20
 RPC = 'rpc = ["http://user:secret@127.0.0.1:1"]'

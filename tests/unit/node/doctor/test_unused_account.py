@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 from keeper.node.doctor import accounts
 from keeper.node.doctor.finding import Grade
 from keeper.transactions.request import SenderRole
-from tests.support.clearing_model import NETWORK, A
+from tests.support.models.clearing import NETWORK, A
 
 
 async def test_an_empty_account_fails_only_if_the_keeper_sends_from_it(monkeypatch):

@@ -27,8 +27,8 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import account_of
 from keeper.venues.deployments import section_of
 from p2p.frost.keyfile import TEST_KDF_COST
-from tests.support.clearing_model import NETWORK, A, B
 from tests.support.conditions import Reports
+from tests.support.models.clearing import NETWORK, A, B
 from tests.support.shared_data import ROOT
 from tests.support.transport import json_response, replace_transport
 

@@ -20,7 +20,7 @@ from policies.records.format import (
     RecordReader,
     Viewed,
 )
-from tests.support.policy_views import market_view
+from tests.support.policies.views import market_view
 
 
 def recorder(folder: Path, metrics: Metrics | None = None) -> CompetitionRecorder:

@@ -42,8 +42,8 @@ from p2p.types import (
     Vote,
 )
 from p2p.wire import MAX_BODY, MAX_FRAME, decode, digest_of, encode
-from tests.support.consensus_cluster import CheapSigner, ToyApplication, make_committee
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.cluster import CheapSigner, ToyApplication, make_committee
+from tests.support.consensus.memory_log import MemoryLog
 
 COMMITTEE = make_committee(4)
 SIGNERS = [CheapSigner(member.address) for member in COMMITTEE.members]

@@ -28,8 +28,8 @@ from p2p.types import (
     Vote,
 )
 from p2p.wire import MAX_BODY, MAX_FRAME, VIEW_BITS, decode, digest_of, encode
-from tests.support.consensus_cluster import CheapSigner, Cluster, NetworkFaults, make_committee
-from tests.support.memory_log import MemoryLog
+from tests.support.consensus.cluster import CheapSigner, Cluster, NetworkFaults, make_committee
+from tests.support.consensus.memory_log import MemoryLog
 
 CONFIG = keccak(b"config")
 SIG = bytes(64)

@@ -15,7 +15,7 @@ from p2p.frost.nonces import NoncePool
 from p2p.frost.round1 import generate_nonces
 from p2p.frost.secret import Secret
 from p2p.frost.suite import SUITES, TAPROOT_SUITE, Identifier
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 
 
 @pytest.mark.parametrize("name", sorted(SUITES))

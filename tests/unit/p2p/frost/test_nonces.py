@@ -11,8 +11,8 @@ from p2p.frost.nonces import (
     NoncePool,
 )
 from p2p.frost.suite import Identifier
-from tests.support.frost import deal, seeded
-from tests.support.frost_net import Net
+from tests.support.signing.keys import deal, seeded
+from tests.support.signing.net import Net
 
 ONE, TWO, THREE = Identifier(1), Identifier(2), Identifier(3)
 

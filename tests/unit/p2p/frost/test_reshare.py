@@ -12,7 +12,7 @@ from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
 from p2p.frost.suite import SUITES, TAPROOT_SUITE, Identifier, Suite
-from tests.support.frost import deal, seeded
+from tests.support.signing.keys import deal, seeded
 
 ids = [Identifier(i) for i in range(1, 8)]
 

@@ -25,8 +25,8 @@ from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession
 from p2p.frost.signer import SealSigner, SealSignerSetup, SigningTiming, seal_digest
 from p2p.frost.signlock import SqliteSignLock
 from p2p.frost.suite import TAPROOT_SUITE, Identifier
-from tests.support.frost import deal, seeded
-from tests.support.frost_net import NETWORK
+from tests.support.signing.keys import deal, seeded
+from tests.support.signing.net import NETWORK
 
 VIEW = 7
 ROOTS = b"\x0a" * 32, b"\x0b" * 32

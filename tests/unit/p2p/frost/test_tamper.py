@@ -31,8 +31,8 @@ from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sig
 from p2p.frost.secret import Secret
 from p2p.frost.signer import seal_digest
 from p2p.frost.suite import ED25519, SECP256K1, SUITES, TAPROOT_SUITE, Identifier, Suite
-from tests.support.frost import deal, seeded
-from tests.support.frost_net import NETWORK, Net
+from tests.support.signing.keys import deal, seeded
+from tests.support.signing.net import NETWORK, Net
 
 ROOT = b"\x0a" * 32
 NOW = Instant(1.0)

@@ -17,8 +17,8 @@ from p2p.gater import Gate
 from p2p.port import Limits, Topic
 from p2p.transport.gossip import Gossip, read_varint
 from p2p.transport.hardening import isolate_exceptions
-from tests.support.p2p_attacker import gossip, rpc
-from tests.support.p2p_port_contract import id_of, ids, seed_of
+from tests.support.peers.attacker import gossip, rpc
+from tests.support.peers.port_contract import id_of, ids, seed_of
 
 LIMITS = Limits()
 

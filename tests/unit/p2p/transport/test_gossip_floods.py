@@ -11,8 +11,8 @@ from p2p.port import Topic
 from p2p.scoring import Ignore, PeerStanding, Reject
 from p2p.transport import gossip_router
 from p2p.transport.gossip import ORIGIN_BYTES_BURST
-from tests.support.p2p_attacker import gossip
-from tests.support.p2p_port_contract import id_of, seed_of
+from tests.support.peers.attacker import gossip
+from tests.support.peers.port_contract import id_of, seed_of
 from tests.unit.p2p.transport.test_gossip import LIMITS, Node, pair
 
 BIDDER, FIRST_FOLLOWER = 2, 10

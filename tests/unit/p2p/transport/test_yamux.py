@@ -40,7 +40,7 @@ from p2p.transport.yamux import (
     WRITE_TIMEOUT_S,
     Muxer,
 )
-from tests.support.p2p_port_contract import id_of
+from tests.support.peers.port_contract import id_of
 
 PEER = id_of(3)
 

@@ -16,7 +16,7 @@ from policies.data.convert import merge_by_market, notes_of, path_of, ticks_of, 
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC
 from policies.data.series import ReadOptions, Series, read
 from policies.records.format import RecordedMarket, RecordReader, StartingBook
-from tests.support import price_records
+from tests.support.policies import price_records
 from tests.support.shared_data import shared_path
 
 CLEAN = """date,unix,low,high,open,close

@@ -12,7 +12,7 @@ import pytest
 from policies.data import columnar, export, table
 from policies.data.series import read
 from policies.records.format import RecordError, head_of
-from tests.support import price_records
+from tests.support.policies import price_records
 from tests.support.shared_data import shared_path
 
 NAMES = ["timestamp", "open", "high", "low", "close", "volume"]

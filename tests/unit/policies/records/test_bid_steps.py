@@ -15,7 +15,7 @@ from keeper.node.policy_runtime.results import PolicyResults
 from policies.api import USD, Act, MarketView, Wide
 from policies.records.format import RecordWriter, Viewed, decisions_bytes
 from policies.records.tasks import tasks_of
-from tests.support.live_bid import ME, RIVAL, live_auction
+from tests.support.policies.live_bid import ME, RIVAL, live_auction
 from tests.unit.cli.common.test_plain_log import lines
 from tests.unit.snapshot.competition.test_scaled_bids import liquidatable_env, small_task
 

@@ -22,7 +22,7 @@ from policies.records.format import (
     state_hash,
     views_of,
 )
-from tests.support.policy_views import market_view
+from tests.support.policies.views import market_view
 
 ENTRIES: list[Entry] = [
     Viewed(market_view(1, accounts=2)),

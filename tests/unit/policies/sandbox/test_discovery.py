@@ -18,8 +18,8 @@ from policies.sandbox.discovery import describe, source_of, spec_of
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import MAX_DETAIL, PolicyFault, PolicySpec, _cause_and_detail
 from policies.sandbox.worker import import_class
-from tests.support.policy_plugins import Bloating, Config, Crowding, Flooding, Honest
-from tests.support.policy_views import market_view
+from tests.support.policies.plugins import Bloating, Config, Crowding, Flooding, Honest
+from tests.support.policies.views import market_view
 
 
 @pytest.mark.parametrize(

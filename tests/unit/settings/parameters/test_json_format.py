@@ -18,7 +18,7 @@ from keeper.contracts import encode_call
 from keeper.settings.parameters import Parameters, VenueParameters
 from keeper.settings.parameters.json_format import differences, parse, to_json
 from keeper.transactions.calls import BatchCall
-from tests.support.clearing_model import GENESIS_MS, NETWORK, A, B, ClearingEnv, address
+from tests.support.models.clearing import GENESIS_MS, NETWORK, A, B, ClearingEnv, address
 
 BASE = Parameters.devnet([A, B])
 runner = CliRunner()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.clearing_scene import Scene
+from tests.support.models.clearing_scene import Scene
 
 
 @pytest.fixture(params=[(31_501, 31_502), (31_502, 31_501)], ids=["first", "second"])

@@ -13,7 +13,7 @@ from keeper.snapshot.clearing.balances import (
     paying_value,
 )
 from keeper.snapshot.clearing.outstanding import reserved_tokens
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     USD,
     USDC,
@@ -21,7 +21,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BITCOIN,
     BOB,

@@ -10,7 +10,7 @@ from keeper.contracts.records.pool import BorrowingIndex
 from keeper.margin.borrowing import YEAR_S
 from keeper.snapshot.clearing.pools.borrowing import MAX_CHARGED, PoolUse, charge_borrowing
 from keeper.snapshot.decisions import AttachedObservation
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     UNIT,
     USD,
@@ -18,7 +18,7 @@ from tests.support.clearing_model import (
     B,
     trader,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     NOW,

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from keeper.snapshot.clearing import backoff, conservation, readings
 from keeper.snapshot.decisions import DecisionRule
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     FIRST_NETWORK,

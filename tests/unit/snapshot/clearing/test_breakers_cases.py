@@ -20,8 +20,8 @@ from keeper.snapshot.clearing.breakers import BreakerMemory, BreakerRule, decode
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE
-from tests.support.clearing_model import ETH, SIXTH_NETWORK, UNIT, USD, USDC, A, B
-from tests.support.clearing_scene import ALICE, BITCOIN, NOW, Scene, token
+from tests.support.models.clearing import ETH, SIXTH_NETWORK, UNIT, USD, USDC, A, B
+from tests.support.models.clearing_scene import ALICE, BITCOIN, NOW, Scene, token
 
 CLOSED, SLOW, STOP, CURSED = BreakerLevel
 WITHDRAW, SIGN = RestrictedAction.WITHDRAW, RestrictedAction.SIGN

@@ -10,8 +10,8 @@ import keeper.snapshot
 from keeper.common.legs import Leg, LegKind
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.credit import CreditRule
-from tests.support.clearing_model import USD, WETH, A, ClearingEnv
-from tests.support.clearing_scene import ALICE, BOB
+from tests.support.models.clearing import USD, WETH, A, ClearingEnv
+from tests.support.models.clearing_scene import ALICE, BOB
 
 
 @pytest.mark.parametrize(

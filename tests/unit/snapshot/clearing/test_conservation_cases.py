@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from keeper.snapshot.clearing.conservation import ClearingSums, LegSums, clearing_sums, violations
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     UNIT,
     USDC,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     NOW,

@@ -11,7 +11,7 @@ from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE
 from keeper.snapshot.forgery import Forgery, SealEffect
 from keeper.snapshot.reports.facts import Unfinalized
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     ETH,
     FOURTH_NETWORK,
@@ -22,7 +22,7 @@ from tests.support.clearing_model import (
     address,
     trader,
 )
-from tests.support.clearing_scene import ALICE, BOB, CAROL, ETHER, NOW, Scene
+from tests.support.models.clearing_scene import ALICE, BOB, CAROL, ETHER, NOW, Scene
 
 
 def answers(scene, state=b"", **changes):

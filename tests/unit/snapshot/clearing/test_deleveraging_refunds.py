@@ -8,7 +8,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.clearing.deleveraging_refunds import refund_entries
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.decisions import Decision
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     NETWORK,
     OWNER,
     C,
@@ -17,7 +17,7 @@ from tests.support.auction_cases import (
     view_of,
     with_execution,
 )
-from tests.support.clearing_model import A, B, address
+from tests.support.models.clearing import A, B, address
 
 
 def refunds(pool=B, logged_on=B, kind="Award", is_new=True, **changes):

@@ -9,7 +9,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import Engine
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.registry import build_tree
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     NETWORK,
     UNIT,

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.snapshot.clearing.exit_challenge import URGENT_S, ExitChallengeRule
-from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, address, trader
+from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, address, trader
 
 ALICE, READY = trader(1), 2**40
 

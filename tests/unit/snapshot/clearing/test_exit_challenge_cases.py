@@ -5,12 +5,12 @@ import pytest
 from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule, without_exiting_collateral
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     USD,
     USDC,
     trader,
 )
-from tests.support.clearing_scene import ALICE, NOW, Scene, token
+from tests.support.models.clearing_scene import ALICE, NOW, Scene, token
 
 
 def challenges(scene):

@@ -5,7 +5,7 @@ import pytest
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     CREDIT_LIFE_S,
     ETH,
     INSURANCE,

@@ -12,7 +12,7 @@ from keeper.snapshot.clearing.balances import available_balances
 from keeper.snapshot.clearing.outstanding import reserved_tokens
 from keeper.snapshot.clearing.pools.lenders import Lenders, overdue_withdrawals, with_prices
 from keeper.snapshot.clearing.pools.pool_value import PoolValue
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     UNIT,
@@ -22,7 +22,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     CAROL,

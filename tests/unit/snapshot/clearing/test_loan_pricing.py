@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from tests.support.clearing_model import E8, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import E8, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 from tests.unit.snapshot.clearing.test_small_amounts import run
 
 ALICE, LENA = trader(1), trader(3)

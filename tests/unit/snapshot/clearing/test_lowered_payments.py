@@ -11,8 +11,8 @@ from keeper.contracts.records.ledger import PendingTransfer, decode
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clock import NEVER
 from keeper.snapshot.settlement.bitcoin import NAME, Payments
-from tests.support.clearing_model import USD
-from tests.support.clearing_scene import ALICE, BITCOIN, WBTC, token
+from tests.support.models.clearing import USD
+from tests.support.models.clearing_scene import ALICE, BITCOIN, WBTC, token
 
 DECIDED, VALUE = 1_000_000, 400 * USD
 

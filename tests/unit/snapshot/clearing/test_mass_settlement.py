@@ -7,7 +7,7 @@ from keeper.contracts.records.positions import LEDGER_STATE, unsettled
 from keeper.contracts.records.vault import queued_leaves
 from keeper.margin.cover import CHARGE_AFTER_S
 from keeper.snapshot.clearing import transfer
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     HOUSE,
     INSURANCE,

@@ -16,8 +16,8 @@ from keeper.snapshot.clearing import conservation, exit_challenge, transfer
 from keeper.snapshot.clearing.outstanding import worst_requirement
 from keeper.snapshot.clearing.pools.pool_value import deficits
 from keeper.snapshot.queries.summary import account_of
-from tests.support import margin_books
-from tests.support.clearing_model import (
+from tests.support.models import margin_books
+from tests.support.models.clearing import (
     CREDIT_LIFE_S,
     ETH,
     FOURTH_NETWORK,

@@ -5,7 +5,7 @@ import pytest
 from keeper.common.legs import LegKind
 from keeper.margin.engine import Engine
 from keeper.snapshot.clearing.outstanding import free_collateral
-from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 
 
 def free_dollars(gain, chain, limit):

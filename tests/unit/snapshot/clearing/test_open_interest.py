@@ -11,8 +11,8 @@ from keeper.snapshot.clearing.open_interest import (
     within_bonds,
 )
 from keeper.snapshot.competition.tasks.task import bond_lock
-from tests.support.clearing_model import USD, A, B
-from tests.support.logged_context import MEMBERS, PARAMETERS, WEI, bond, context, log
+from tests.support.models.clearing import USD, A, B
+from tests.support.models.logged_context import MEMBERS, PARAMETERS, WEI, bond, context, log
 
 BOND = 3_000 * USD * WEI
 BONDS = [bond(member, BOND) for member in MEMBERS]

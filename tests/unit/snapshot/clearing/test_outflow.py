@@ -6,8 +6,8 @@ from keeper.margin.breaker import next_board
 from keeper.snapshot.clearing import outflow
 from keeper.snapshot.clearing.breakers import BreakerRule, decode
 from keeper.snapshot.clearing.veto import VetoRule
-from tests.support.clearing_model import USD, A, B, ClearingEnv, address
-from tests.support.clearing_scene import ALICE, NOW, Scene, token
+from tests.support.models.clearing import USD, A, B, ClearingEnv, address
+from tests.support.models.clearing_scene import ALICE, NOW, Scene, token
 
 K = 1_000 * USD
 PLACE = B, token(B)

@@ -19,7 +19,7 @@ from keeper.snapshot.clearing.outstanding import (
     reserved_tokens,
     without_gain,
 )
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     E8,
     ETH,
@@ -29,7 +29,7 @@ from tests.support.clearing_model import (
     B,
     address,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BITCOIN,
     BOB,

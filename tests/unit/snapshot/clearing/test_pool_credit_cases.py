@@ -23,7 +23,7 @@ from keeper.snapshot.decision_fields import (
 )
 from keeper.snapshot.decisions import MAX_NONCE, AttachedObservation
 from keeper.snapshot.flow_state import FLOW_STATE, FlowOpening, FlowState
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     FOURTH_NETWORK,
@@ -32,7 +32,7 @@ from tests.support.clearing_model import (
     USD,
     WETH,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     ETHER,

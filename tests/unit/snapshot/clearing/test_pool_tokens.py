@@ -15,7 +15,7 @@ from keeper.snapshot.queries.account_basis import account_basis
 from keeper.snapshot.queries.outcomes import RecentOutcomes
 from keeper.snapshot.queries.token_warnings import token_warnings
 from keeper.trader.account.rates import volatile_warning
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     CREDIT_LIFE_S,
     ETH,
     HOUSE,

@@ -5,7 +5,7 @@ import pytest
 from keeper.contracts.records.ledger import decode
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.transfer import TransferRule
-from tests.support.clearing_model import BTC, ETH, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import BTC, ETH, USD, A, B, ClearingEnv, trader
 
 LENA, LEO = trader(2), trader(3)
 STAKE, ALL = 1_000_000 * USD, 10**6

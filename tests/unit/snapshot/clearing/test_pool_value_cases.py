@@ -22,7 +22,7 @@ from keeper.snapshot.clearing.valuation import (
     under_notice,
     with_covers,
 )
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     FIRST_NETWORK,
@@ -35,7 +35,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     CAROL,

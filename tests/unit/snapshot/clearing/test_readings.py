@@ -13,8 +13,8 @@ from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.readings import cascade_of, finality_breaks, pauses
 from keeper.snapshot.decisions import DecisionRule
-from tests.support import logged_context
-from tests.support.clearing_model import (
+from tests.support.models import logged_context
+from tests.support.models.clearing import (
     ETH,
     NETWORK,
     SIXTH_NETWORK,

@@ -45,7 +45,7 @@ from keeper.snapshot.clearing.readings import (
 from keeper.snapshot.committee.approvals import Approvals
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.reports.facts import Unfinalized
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     E8,
     ETH,
@@ -58,7 +58,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.clearing_scene import ALICE, ETHER, NOW, Scene, token
+from tests.support.models.clearing_scene import ALICE, ETHER, NOW, Scene, token
 
 PAUSE = "Breaker.PauseChanged(bytes32,bool,uint64)"
 

@@ -10,7 +10,7 @@ from keeper.common.legs import LegKind
 from keeper.contracts.records.ledger import LossLedger
 from keeper.snapshot.clearing.recovery import collateral_corrections, recovery_entries
 from keeper.snapshot.forgery import RECOVERY_S, Forgery, SealEffect
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     HOUSE,
     INSURANCE,

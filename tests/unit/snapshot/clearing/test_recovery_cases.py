@@ -9,7 +9,7 @@ from keeper.contracts.records.positions import SystemAccount, pot_account, syste
 from keeper.snapshot.clearing.recovery import collateral_corrections, pot_entries, recovery_entries
 from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.forgery import Forgery, SealEffect
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     FOURTH_NETWORK,
@@ -21,7 +21,7 @@ from tests.support.clearing_model import (
     A,
     address,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     CAROL,

@@ -12,8 +12,18 @@ from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.release import SMALL_SLOTS, ReleaseRule
 from keeper.snapshot.decision_fields import payment_of
 from keeper.snapshot.forgery import Forgery, SealEffect
-from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
-from tests.support.clearing_scene import ALICE, BITCOIN, BOB, CAROL, ETHER, NOW, WBTC, Scene, token
+from tests.support.models.clearing import ETH, UNIT, USD, USDC, WETH, A, B, trader
+from tests.support.models.clearing_scene import (
+    ALICE,
+    BITCOIN,
+    BOB,
+    CAROL,
+    ETHER,
+    NOW,
+    WBTC,
+    Scene,
+    token,
+)
 
 OMITS_SMALL = dust.DustFilter({USDC: USD}, 10_000, omits_small=True).encode()
 

@@ -9,7 +9,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     FOURTH_NETWORK,
     HOUSE,
     NETWORK,

@@ -5,7 +5,7 @@ import pytest
 from keeper.common.units import symbol
 from keeper.margin.cover import CHARGE_AFTER_S
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     CREDIT_LIFE_S,
     ETH,
     HOUSE,

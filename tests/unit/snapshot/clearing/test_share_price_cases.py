@@ -4,7 +4,7 @@ import pytest
 
 from keeper.snapshot.clearing.pools.pool_value import PoolHoldings, PoolValue
 from keeper.snapshot.clearing.pools.share_price import book_at, sampled, share_value
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     E8,
     ETH,
@@ -14,7 +14,7 @@ from tests.support.clearing_model import (
     WETH,
     B,
 )
-from tests.support.clearing_scene import ALICE, NOW, Scene
+from tests.support.models.clearing_scene import ALICE, NOW, Scene
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from keeper.snapshot.decision_fields import (
 )
 from keeper.snapshot.forgery import Forgery
 from keeper.snapshot.reports.facts import Unfinalized
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     ETH,
     FIRST_NETWORK,
@@ -33,7 +33,7 @@ from tests.support.clearing_model import (
     WETH,
     trader,
 )
-from tests.support.clearing_scene import (
+from tests.support.models.clearing_scene import (
     ALICE,
     BOB,
     CAROL,

@@ -10,7 +10,7 @@ from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.committee import approvals
 from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded
-from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, fields, trader
+from tests.support.models.clearing import ETH, NETWORK, UNIT, USD, A, B, fields, trader
 
 ALICE, BOB = trader(1), trader(2)
 VAULT_ONLY = replace(NETWORK.chain(B), contracts=(("Vault", NETWORK.chain(B).vault),))

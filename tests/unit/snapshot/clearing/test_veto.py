@@ -2,7 +2,7 @@
 
 from keeper.common.hashing import keccak
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
-from tests.support.clearing_model import FIRST_NETWORK, USD, A, B, ClearingEnv, address, trader
+from tests.support.models.clearing import FIRST_NETWORK, USD, A, B, ClearingEnv, address, trader
 
 ALICE = trader(1)
 FORGED = keccak(b"forged")

@@ -8,7 +8,7 @@ from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     HOUSE,

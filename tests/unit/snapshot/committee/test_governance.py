@@ -5,9 +5,9 @@ import pytest
 from keeper.common.hashing import abi_encode
 from keeper.snapshot.committee import governance
 from keeper.snapshot.committee.governance import PROPOSED_TOPIC, GovernanceState
-from tests.support.clearing_model import USD, A
-from tests.support.logged_context import DAY, HOUR, NOW, PARAMETERS, context, log, tuned
-from tests.support.order_model import CURRENT
+from tests.support.models.clearing import USD, A
+from tests.support.models.logged_context import DAY, HOUR, NOW, PARAMETERS, context, log, tuned
+from tests.support.models.orders import CURRENT
 
 CHANGED = tuned("competition", lock_minimum=11 * USD)
 

@@ -16,7 +16,7 @@ from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.competition.tasks.task import LiquidationTask, Target, bond_lock
 from keeper.snapshot.decisions import Context, Decision
 from keeper.snapshot.outstanding import REPEAT_VIEWS
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BOND,
     ETH,
     FIRST_NETWORK,

@@ -17,7 +17,7 @@ from keeper.snapshot.competition.state import (
     decode,
 )
 from keeper.snapshot.decisions import Decision
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     MEMBERS,
     NETWORK,
@@ -36,7 +36,7 @@ from tests.support.auction_cases import (
     with_event,
     with_execution,
 )
-from tests.support.clearing_model import INSURANCE, USD, A, B, address
+from tests.support.models.clearing import INSURANCE, USD, A, B, address
 
 LEGS = cash(9_600), perp(100_000)
 TASK = task_of(14_000, reserve=usd(7))

@@ -8,7 +8,7 @@ from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import penalty_decision
 from keeper.snapshot.competition.state import Charge
 from keeper.snapshot.decisions import Decision
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     NOW,
     RUNNER_UP,
     WINNER,
@@ -17,7 +17,7 @@ from tests.support.auction_cases import (
     view_of,
     with_bond,
 )
-from tests.support.clearing_model import A
+from tests.support.models.clearing import A
 
 
 def charge(amount):

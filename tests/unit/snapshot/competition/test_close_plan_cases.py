@@ -12,7 +12,7 @@ from keeper.snapshot.competition.tasks.close_plan import (
     notional_of,
     size_within,
 )
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     PARAMETERS,
     SOL,
     C,
@@ -24,7 +24,7 @@ from tests.support.auction_cases import (
     usd,
     view_of,
 )
-from tests.support.clearing_model import BTC, ETH, USD, A, B, address
+from tests.support.models.clearing import BTC, ETH, USD, A, B, address
 
 USUAL = 10_000
 

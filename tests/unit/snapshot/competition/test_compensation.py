@@ -6,7 +6,7 @@ import pytest
 
 from keeper.snapshot.competition.compensation import shared_penalties
 from keeper.snapshot.competition.duty_state import MissedDuty
-from tests.support.auction_cases import MEMBERS
+from tests.support.models.auction_cases import MEMBERS
 
 
 def miss(requested, lock, owner=MEMBERS[0]):

@@ -18,7 +18,7 @@ from keeper.snapshot.competition.tasks.deleveraging import (
 )
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.older_venues.lagging_feeds import awaits_feed, is_near, lagging_markets
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     CHAINS,
     MEMBERS,
@@ -38,7 +38,7 @@ from tests.support.auction_cases import (
     view_of,
     with_execution,
 )
-from tests.support.clearing_model import BTC, E8, ETH, USD, A, B
+from tests.support.models.clearing import BTC, E8, ETH, USD, A, B
 
 RICH, KEY, TOMORROW = cash(10**6), (OWNER, ETH), NOW + 86_400
 INSOLVENT = {B: PoolCover(-1, 1, payable_ppm=500_000)}

@@ -17,9 +17,9 @@ from keeper.snapshot.competition.rounds import COMMIT_VIEWS, REVEAL_VIEWS
 from keeper.snapshot.outstanding import REPEAT_VIEWS
 from keeper.snapshot.settlement import standby_claims
 from keeper.snapshot.settlement.standby_book import StandbyOrder
-from tests.support.clearing_model import USD, WETH, A, B, fields
-from tests.support.order_model import KEEPERS, OUTSIDER, USER, payee
-from tests.support.standby_model import BUDGET, PENALTY, PREMIUM, WINDOW_S, StandbyEnv
+from tests.support.models.clearing import USD, WETH, A, B, fields
+from tests.support.models.orders import KEEPERS, OUTSIDER, USER, payee
+from tests.support.models.standby import BUDGET, PENALTY, PREMIUM, WINDOW_S, StandbyEnv
 
 K0, K1, K2 = KEEPERS
 FILL = 1_003 * USD

@@ -17,13 +17,13 @@ from keeper.snapshot.competition.duty_state import (
     StandbyState,
 )
 from keeper.snapshot.competition.rounds import RevealedBids
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     USD,
     A,
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     DAY,
     HOUR,
     MEMBERS,
@@ -40,7 +40,7 @@ from tests.support.logged_context import (
     standby_lock,
     standby_progress,
 )
-from tests.support.order_model import CURRENT, KEEPERS, USER, payee
+from tests.support.models.orders import CURRENT, KEEPERS, USER, payee
 
 KEEPER, RIVAL, _ = KEEPERS
 START, END, LOCK, NOBODY = NOW - 1_000, NOW + 2_000, 100 * USD * WEI, bytes(20)

@@ -26,7 +26,7 @@ from keeper.transactions.request import Status, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.simulation.test_margin_breaker_rule import graded
-from tests.support.clearing_model import BOND, NETWORK, A, B, ClearingEnv, Refused, fields
+from tests.support.models.clearing import BOND, NETWORK, A, B, ClearingEnv, Refused, fields
 
 CULPRIT, HEAD = b"\x07" * 20, keccak(b"a block that never was")
 

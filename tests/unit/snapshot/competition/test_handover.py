@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.snapshot.competition import handover
-from tests.support.clearing_model import USD, A, B, ClearingEnv, fields
+from tests.support.models.clearing import USD, A, B, ClearingEnv, fields
 from tests.unit.snapshot.competition.test_award import (
     ALICE,
     SUBJECT,

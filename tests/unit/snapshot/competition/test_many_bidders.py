@@ -24,8 +24,8 @@ from keeper.snapshot.competition.rounds import COMMIT_VIEWS, MAX_REVEALING
 from keeper.snapshot.competition.state import AwardState, Round
 from p2p import wire
 from p2p.consensus.signing import EcdsaSigner
-from tests.support.clearing_model import BOND, USD, ClearingEnv, fields
-from tests.support.p2p_fleet import committee_of, seed_of
+from tests.support.models.clearing import BOND, USD, ClearingEnv, fields
+from tests.support.peers.fleet import committee_of, seed_of
 from tests.unit.snapshot.competition.test_award import SUBJECT, liquidatable_env, only
 
 NETWORK, CONFIG, SALT = keccak(b"network"), keccak(b"config"), bytes(32)

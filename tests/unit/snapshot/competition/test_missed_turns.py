@@ -19,7 +19,7 @@ from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.state import EMPTY_STATE
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BOND,
     ETH,
     NETWORK,

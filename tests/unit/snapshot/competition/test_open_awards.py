@@ -11,7 +11,7 @@ from keeper.snapshot.competition.penalties import Penalties
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.reports.answers import with_answers
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
     NOW,
@@ -27,7 +27,7 @@ from tests.support.auction_cases import (
     with_event,
     with_execution,
 )
-from tests.support.clearing_model import A, B
+from tests.support.models.clearing import A, B
 
 TASK, NOBODY = task_of(5_000, seen_size=usd(9_000)), bytes(20)
 UNHEALTHY, HEALTHY = (cash(899), perp(9_000)), (cash(900), perp(9_000))

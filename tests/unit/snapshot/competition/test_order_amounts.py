@@ -17,7 +17,7 @@ from keeper.snapshot.competition.order_state import (
     describe,
 )
 from keeper.snapshot.competition.orders import OrderStep, after_failure, order_lock
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     USD,
     USDC,
     WETH,
@@ -25,7 +25,7 @@ from tests.support.clearing_model import (
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     DAY,
     HOUR,
     NOW,
@@ -42,7 +42,7 @@ from tests.support.logged_context import (
     revealed,
     tuned,
 )
-from tests.support.order_model import KEEPERS, USER, payee
+from tests.support.models.orders import KEEPERS, USER, payee
 
 FIRST, SECOND, THIRD = KEEPERS
 LOCK, TASK = 10 * USD * WEI, OrderTask(padded(1), VIEW, 990 * USD, 10 * USD)

@@ -13,7 +13,7 @@ from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.dust import MAX_SMALL
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from keeper.snapshot.settlement.order_book import OVERDUE_S
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     FIRST_NETWORK,
     NETWORK,
     SECOND_NETWORK,
@@ -23,7 +23,7 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
-from tests.support.order_model import CURRENT, FUNDS, KEEPERS, OUTSIDER, USER, OrderEnv, payee
+from tests.support.models.orders import CURRENT, FUNDS, KEEPERS, OUTSIDER, USER, OrderEnv, payee
 
 K0, K1, K2 = KEEPERS
 BIDS = {K0: 8 * USD, K1: 5 * USD, K2: 2 * USD}

@@ -14,7 +14,7 @@ from keeper.snapshot.older_venues.outvoted import advantage, first_prices
 from keeper.snapshot.older_venues.outvoted_charges import chargeable_accounts
 from keeper.snapshot.queries.account_basis import account_basis
 from keeper.snapshot.queries.outcomes import RecentOutcomes
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     NOW,
     OWNER,
     SIXTH_NETWORK,
@@ -28,7 +28,7 @@ from tests.support.auction_cases import (
     usd,
     view_of,
 )
-from tests.support.clearing_model import E8, ETH, A, B
+from tests.support.models.clearing import E8, ETH, A, B
 
 TASK = task_of(1_000, seen_size=usd(2_000))
 

@@ -14,8 +14,8 @@ from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
 from keeper.snapshot.competition.track_records import add_executions
 from keeper.snapshot.forgery import Forgery, SealEffect
-from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields
-from tests.support.standby_model import StandbyEnv
+from tests.support.models.clearing import NETWORK, USD, A, B, ClearingEnv, fields
+from tests.support.models.standby import StandbyEnv
 
 COMMITTEE = system_account(NETWORK, SystemAccount.COMMITTEE)
 CONSISTENCY = system_account(NETWORK, SystemAccount.CONSISTENCY)

@@ -14,7 +14,7 @@ from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
 from keeper.snapshot.competition.track_records import TrackRecord
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.forgery import Forgery
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     MEMBERS,
     NETWORK,
@@ -33,7 +33,7 @@ from tests.support.auction_cases import (
     with_event,
     with_execution,
 )
-from tests.support.clearing_model import USDC, WETH, A, B, address
+from tests.support.models.clearing import USDC, WETH, A, B, address
 
 CODEC = Codec[PayoutState](PayoutState)
 PRUNING = replace(NETWORK, chains=tuple(replace(spec, folds=True) for spec in NETWORK.chains))

@@ -1,9 +1,9 @@
 """More penalties are due at once than can wait for a place."""
 
 from keeper.snapshot.competition import award, penalties
-from tests.support.clearing_model import fields
-from tests.support.order_model import KEEPERS
-from tests.support.standby_model import PENALTY, WINDOW_S, StandbyEnv
+from tests.support.models.clearing import fields
+from tests.support.models.orders import KEEPERS
+from tests.support.models.standby import PENALTY, WINDOW_S, StandbyEnv
 
 
 def test_no_penalty_is_dropped(monkeypatch):

@@ -10,7 +10,7 @@ from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.penalties import Penalties
 from keeper.snapshot.competition.state import AwardState, Charge
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
     NETWORK,
@@ -21,7 +21,7 @@ from tests.support.auction_cases import (
     with_bond,
     with_event,
 )
-from tests.support.clearing_model import A, B
+from tests.support.models.clearing import A, B
 
 
 def charge(amount, keeper=WINNER, beneficiary=bytes(20)):

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.snapshot.competition.pending_awards import pending_tasks
 from keeper.snapshot.reports.facts import Fact, FactKind, Unfinalized
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     NOW,
     OWNER,
     C,
@@ -18,7 +18,7 @@ from tests.support.auction_cases import (
     usd,
     view_of,
 )
-from tests.support.clearing_model import A, B
+from tests.support.models.clearing import A, B
 
 TASK = task_of(300, seen_size=usd(-900))
 

@@ -9,14 +9,14 @@ from keeper.snapshot.competition.order_state import AwardOutcome, OrderResult, R
 from keeper.snapshot.competition.rebates import RebateFunds, RebatePayer
 from keeper.snapshot.dust import STATE_KEY, DustFilter
 from keeper.snapshot.forgery import Forgery
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     USD,
     USDC,
     A,
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     DAY,
     HOUR,
     NOW,
@@ -29,7 +29,7 @@ from tests.support.logged_context import (
     priced,
     tuned,
 )
-from tests.support.order_model import CURRENT, KEEPERS, USER
+from tests.support.models.orders import CURRENT, KEEPERS, USER
 
 KEEPER = KEEPERS[0]
 ACCOUNT = CURRENT.account(KEEPER)

@@ -17,8 +17,8 @@ from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
 from keeper.snapshot.competition.track_records import TrackRecord
 from keeper.snapshot.decisions import AttachedObservation
-from tests.support.clearing_model import E8, NETWORK, USD, USDC, WETH, A, B
-from tests.support.clearing_scene import BITCOIN, WBTC, Scene, token
+from tests.support.models.clearing import E8, NETWORK, USD, USDC, WETH, A, B
+from tests.support.models.clearing_scene import BITCOIN, WBTC, Scene, token
 
 CODEC = Codec[PayoutState](PayoutState)
 KEEPERS = tuple(number.to_bytes(20) for number in range(100, 1_300))

@@ -23,7 +23,7 @@ from keeper.snapshot.competition.rounds import RevealedBids, RoundStep, required
 from keeper.snapshot.competition.state import AwardState, Round
 from keeper.snapshot.decisions import AttachedObservation
 from p2p.consensus.signing import domain_separator
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     MEMBERS,
     NETWORK,

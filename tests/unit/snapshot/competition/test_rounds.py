@@ -4,7 +4,7 @@ import pytest
 
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, REVEAL_VIEWS
 from keeper.snapshot.competition.tasks.task import Target
-from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
+from tests.support.models.clearing import E8, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
 
 OUTSIDER, SECOND, RIVAL = (bytes([50 + at]) * 20 for at in range(3))
 SUBJECT = Target(B, trader(1), address(B, "Perps"), ETH).subject

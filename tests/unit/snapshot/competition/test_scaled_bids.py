@@ -8,7 +8,7 @@ import pytest
 from keeper.common.formulas.second_price import EligibleBid, scaled_bid, settle
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.award import auction_parameters
-from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, trader
+from tests.support.models.clearing import E8, ETH, UNIT, USD, A, B, trader
 from tests.unit.snapshot.competition.test_award import SUBJECT, K, liquidatable_env
 
 

@@ -8,8 +8,8 @@ from keeper.snapshot.competition.award import CompetitionStep
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, make_vector
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.state import AwardState, Charge, Round
-from tests.support.clearing_model import USD
-from tests.support.logged_context import (
+from tests.support.models.clearing import USD
+from tests.support.models.logged_context import (
     EPOCH,
     MEMBERS,
     VIEW,
@@ -20,7 +20,7 @@ from tests.support.logged_context import (
     padded,
     standby_lock,
 )
-from tests.support.order_model import USER
+from tests.support.models.orders import USER
 
 BONDS = [bond(member, 10_000 * USD * WEI) for member in MEMBERS]
 

@@ -18,7 +18,7 @@ from keeper.snapshot.competition.tasks.task import (
     covered_price,
     make_task,
 )
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
     MARKETS,
@@ -38,7 +38,7 @@ from tests.support.auction_cases import (
     usd,
     view_of,
 )
-from tests.support.clearing_model import BTC, E8, ETH, USD, A, B
+from tests.support.models.clearing import BTC, E8, ETH, USD, A, B
 
 
 def closes(context, awarded=(), max_value=None, rates=None):

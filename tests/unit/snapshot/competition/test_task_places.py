@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.competition.tasks import selection
-from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 
 def test_awarded_accounts_hide_no_smaller_one(monkeypatch):

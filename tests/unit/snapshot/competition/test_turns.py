@@ -14,7 +14,7 @@ from keeper.snapshot.competition.turns import (
     keepers_at_limit,
     sends_in_turn,
 )
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     FIRST_NETWORK,
     MEMBERS,
     NETWORK,
@@ -26,7 +26,7 @@ from tests.support.auction_cases import (
     task_of,
     view_of,
 )
-from tests.support.clearing_model import A, B
+from tests.support.models.clearing import A, B
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.queries import outcomes
 from keeper.snapshot.queries.account_basis import account_basis
 from keeper.snapshot.queries.outcomes import PoolOutcome, RecentOutcomes
-from tests.support.clearing_model import ETH, UNIT, USD, WETH, address, trader
-from tests.support.clearing_scene import ALICE, BOB, ETHER, NOW, Scene
+from tests.support.models.clearing import ETH, UNIT, USD, WETH, address, trader
+from tests.support.models.clearing_scene import ALICE, BOB, ETHER, NOW, Scene
 
 WORTH = 10_000 * USD
 

@@ -13,7 +13,7 @@ from keeper.margin.feeds import FeedGap
 from keeper.settings.parameters.change_limits import refused_change
 from keeper.settings.parameters.clearing import DEFAULT_DEPTH_UUSD, MarketDepth
 from keeper.snapshot.quotes.rule import MAX_PER_VIEW, quotes_in
-from tests.support.quote_model import (
+from tests.support.models.quotes import (
     E8,
     ETH_USD,
     HEARTBEAT_S,
@@ -24,7 +24,7 @@ from tests.support.quote_model import (
     book,
     due_order,
 )
-from tests.support.snapshots import CHAIN
+from tests.support.models.snapshots import CHAIN
 
 BP = PRICE_E8 // 10_000
 BUY, SELL = due_order(1, 200_000), due_order(2, -200_000)

@@ -19,7 +19,7 @@ from keeper.snapshot.reports.facts import (
     FactKind,
     Unfinalized,
 )
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     INSURANCE,
@@ -29,7 +29,7 @@ from tests.support.clearing_model import (
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     NOW,
     PARAMETERS,
     balance,

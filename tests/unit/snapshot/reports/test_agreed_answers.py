@@ -29,7 +29,7 @@ from keeper.snapshot.reports.facts import (
     agreed_in,
     encode_agreed,
 )
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     E8,
     ETH,
@@ -40,7 +40,7 @@ from tests.support.clearing_model import (
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     BLOCK,
     MEMBERS,
     NOW,
@@ -51,7 +51,7 @@ from tests.support.logged_context import (
     padded,
     position,
 )
-from tests.support.order_model import CURRENT
+from tests.support.models.orders import CURRENT
 
 ACCOUNT = padded(1)
 TRADES = FactKind.TRADES, B, ACCOUNT, b"", b""

@@ -9,7 +9,7 @@ from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.reports.answers import VenueChange, judged_legs
-from tests.support.clearing_model import BTC, E8, ETH, UNIT, USD, USDC, WETH, A, B
+from tests.support.models.clearing import BTC, E8, ETH, UNIT, USD, USDC, WETH, A, B
 
 PRICES = {ETH: 2_000 * E8, BTC: 40_000 * E8, USDC: E8}
 MARKS = Marks(PRICES, {}, Parameters.devnet([A, B]).margin, {A: 0, B: 0})

@@ -26,8 +26,8 @@ from keeper.snapshot.reports.facts import (
     encode_agreed,
 )
 from keeper.snapshot.reports.member import member_report
-from tests.support import snapshots
-from tests.support.clearing_model import (
+from tests.support.models import snapshots
+from tests.support.models.clearing import (
     BTC,
     ETH,
     UNIT,
@@ -36,7 +36,7 @@ from tests.support.clearing_model import (
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     BLOCK,
     NOW,
     PARAMETERS,
@@ -48,7 +48,7 @@ from tests.support.logged_context import (
     position,
     tuned,
 )
-from tests.support.order_model import CURRENT, USER
+from tests.support.models.orders import CURRENT, USER
 
 TOKEN = address(B, "USDC")
 CONFIRMING = tuned(

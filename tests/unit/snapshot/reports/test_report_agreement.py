@@ -19,8 +19,8 @@ from keeper.snapshot.reports.facts import (
     agreed_in,
 )
 from keeper.snapshot.reports.member import MAX_REPORT_BYTES, member_report
-from tests.support.clearing_model import ETH, USD, A, B, address, trader
-from tests.support.slow_finality import SlowNetwork
+from tests.support.models.clearing import ETH, USD, A, B, address, trader
+from tests.support.models.slow_finality import SlowNetwork
 
 DEPOSITS = FactKind.DEPOSITS, A, trader(0), address(A, "Vault"), address(A, "USDC")
 TRADES = FactKind.TRADES, B, trader(0), b"", b""

@@ -10,8 +10,8 @@ from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions,
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.settlement import attest
 from keeper.snapshot.settlement.attest import AttestationRule
-from tests.support.clearing_model import USD, A, B, address
-from tests.support.logged_context import (
+from tests.support.models.clearing import USD, A, B, address
+from tests.support.models.logged_context import (
     BLOCK,
     DAY,
     NOW,
@@ -22,7 +22,7 @@ from tests.support.logged_context import (
     padded,
     standby_lock,
 )
-from tests.support.order_model import CURRENT, OUTSIDER, USER
+from tests.support.models.orders import CURRENT, OUTSIDER, USER
 
 CLAIM, REFUND = [("Filled", padded(1), OUTSIDER)], [("Unfilled", padded(1))]
 FILLED = {"filled_for": OUTSIDER}

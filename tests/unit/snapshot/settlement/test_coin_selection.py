@@ -21,13 +21,13 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.queries.account_basis import coin_payments
 from keeper.snapshot.settlement import bitcoin
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
-from tests.support.bitcoin_model import CHAIN, KEYS, LTC, OWNERS
-from tests.support.clearing_model import (
+from tests.support.bitcoin.model import CHAIN, KEYS, LTC, OWNERS
+from tests.support.models.clearing import (
     UNIT,
     A,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     BLOCK,
     DAY,
     EPOCH,
@@ -37,7 +37,7 @@ from tests.support.logged_context import (
     log,
     padded,
 )
-from tests.support.order_model import CURRENT, USER
+from tests.support.models.orders import CURRENT, USER
 
 LEDGER = ChainSpec(
     CHAIN, (("Vault", address(CHAIN, "Vault")),), (LTC,), finality_depth=3, ledger="bitcoin"

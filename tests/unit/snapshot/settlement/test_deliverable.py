@@ -5,9 +5,9 @@ from msgspec import structs
 
 from keeper.contracts.records.intents import decode_order
 from keeper.snapshot.settlement.deliverable import deliverable_orders
-from tests.support.clearing_model import A, B, address, trader
-from tests.support.logged_context import context, order, padded
-from tests.support.order_model import CURRENT, USER
+from tests.support.models.clearing import A, B, address, trader
+from tests.support.models.logged_context import context, order, padded
+from tests.support.models.orders import CURRENT, USER
 
 
 def opened(**terms):

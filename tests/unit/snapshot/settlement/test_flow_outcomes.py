@@ -13,7 +13,7 @@ from keeper.snapshot.forgery import Forgery, SealEffect
 from keeper.snapshot.settlement import flow as flow_rule
 from keeper.snapshot.settlement import flow_sample
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowRule
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     ETH,
     HOUSE,
@@ -25,7 +25,7 @@ from tests.support.clearing_model import (
     address,
     trader,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     BONDED,
     DAY,
     EPOCH,
@@ -43,7 +43,7 @@ from tests.support.logged_context import (
     prepared,
     priced,
 )
-from tests.support.order_model import CURRENT, OUTSIDER, USER
+from tests.support.models.orders import CURRENT, OUTSIDER, USER
 
 ACCOUNT = CURRENT.account(USER)
 SWAP = payment(A, OUTSIDER), payment(B, USER)

@@ -18,7 +18,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.settlement import flow
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowRule
-from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, address, fields
+from tests.support.models.clearing import NETWORK, USD, A, B, ClearingEnv, address, fields
 
 ESCROW, PAYER = address(B, "Escrow"), b"\x0a" * 20
 SPEC = replace(NETWORK.chain(B), contracts=(("Escrow", ESCROW),), folds=True)

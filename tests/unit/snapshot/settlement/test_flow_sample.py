@@ -7,8 +7,8 @@ from keeper.chain.index.table import FOLDING, IndexedLog
 from keeper.common.abi import word
 from keeper.contracts.records.escrow import PREPARED_TOPIC, STAGE_LOCKED, escrowed_legs
 from keeper.snapshot.settlement.flow_sample import SAMPLE, sampled
-from tests.support.clearing_model import ETH, B
-from tests.support.order_model import CURRENT
+from tests.support.models.clearing import ETH, B
+from tests.support.models.orders import CURRENT
 
 
 def test_flows_with_neighbouring_ids_do_not_hide_a_flow():

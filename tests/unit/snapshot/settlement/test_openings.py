@@ -8,7 +8,7 @@ from keeper.contracts.records.perps import CREDIT_SET_TOPIC, PROMISED_TOPIC
 from keeper.snapshot.flow_state import FlowOpening
 from keeper.snapshot.settlement import openings
 from keeper.snapshot.settlement.openings import Openings
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     HOUSE,
@@ -18,7 +18,7 @@ from tests.support.clearing_model import (
     B,
     trader,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     BONDED,
     NOW,
     balance,
@@ -29,7 +29,7 @@ from tests.support.logged_context import (
     position,
     priced,
 )
-from tests.support.order_model import CURRENT, USER
+from tests.support.models.orders import CURRENT, USER
 
 POOL = BONDED, balance(HOUSE, 10_000 * USD, B)
 

@@ -8,7 +8,7 @@ from keeper.snapshot.flow_state import CountedClose, FlowState
 from keeper.snapshot.forgery import Forgery
 from keeper.snapshot.settlement import reductions
 from keeper.snapshot.settlement.reductions import Windows, is_tradable, traded_values
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     UNIT,
@@ -17,7 +17,7 @@ from tests.support.clearing_model import (
     A,
     B,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     NOW,
     PARAMETERS,
     balance,
@@ -29,7 +29,7 @@ from tests.support.logged_context import (
     position,
     priced,
 )
-from tests.support.order_model import CURRENT, OUTSIDER, USER
+from tests.support.models.orders import CURRENT, OUTSIDER, USER
 
 ACCOUNT, WINDOW = CURRENT.account(USER), NOW // 30
 LIMIT = PARAMETERS.liquidation.window_value

@@ -15,13 +15,13 @@ from keeper.contracts.records.escrow import (
 from keeper.snapshot import dust
 from keeper.snapshot.settlement import flow_sample
 from keeper.snapshot.settlement.flow_sample import largest_flows, sampled
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     USD,
     USDC,
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     EPOCH,
     NOW,
     closing,
@@ -31,7 +31,7 @@ from tests.support.logged_context import (
     payment,
     prepared,
 )
-from tests.support.order_model import CURRENT, USER
+from tests.support.models.orders import CURRENT, USER
 
 STATES = {dust.STATE_KEY: dust.DustFilter({USDC: USD}, 0).encode()}
 UNFOLDED = replace(CURRENT, chains=tuple(replace(spec, folds=False) for spec in CURRENT.chains))

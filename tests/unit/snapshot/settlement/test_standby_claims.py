@@ -10,13 +10,13 @@ from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.settlement import standby_claims
 from keeper.snapshot.settlement.standby_book import StandbyStage, standby_book
 from keeper.snapshot.settlement.standby_claims import standby_decisions
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     USD,
     A,
     B,
     address,
 )
-from tests.support.logged_context import (
+from tests.support.models.logged_context import (
     DAY,
     NOW,
     context,
@@ -29,7 +29,7 @@ from tests.support.logged_context import (
     standby_lock,
     standby_progress,
 )
-from tests.support.order_model import OUTSIDER, USER
+from tests.support.models.orders import OUTSIDER, USER
 
 CANCELLED = standby_progress(1, cancelled_at=NOW)
 

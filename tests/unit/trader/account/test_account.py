@@ -9,7 +9,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.trader.account import newest
 from keeper.trader.connection.session import Connection
-from tests.support.stub_lenders import words
+from tests.support.protocols.stub_lenders import words
 
 
 @pytest.mark.parametrize("decimals", [6, 8, 18])

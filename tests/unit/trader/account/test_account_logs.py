@@ -14,7 +14,7 @@ from keeper.trader.account.logs import MAX_QUERIES, AccountLogs
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import hex_of
 from keeper.trader.history.fills import HistoryEntry, TradeHistory
-from tests.support.clearing_model import B, chain_spec
+from tests.support.models.clearing import B, chain_spec
 
 YEAR = 365 * 43_200
 

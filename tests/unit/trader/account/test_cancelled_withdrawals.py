@@ -10,8 +10,8 @@ from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.sealed import balance_key
 from keeper.trader.connection.reader import Head
-from tests.support.clearing_model import USD, A, B
-from tests.support.statements import cash, connection_to, position, statement_of
+from tests.support.models.clearing import USD, A, B
+from tests.support.models.statements import cash, connection_to, position, statement_of
 from tests.unit.trader.account.test_figures import KEEPER, events
 
 HELD, LEFT = ([cash(dollars), position(20)] for dollars in (40_000, 18_000))

@@ -4,8 +4,8 @@ import pytest
 
 from keeper.snapshot.queries.objects import AwardCharge
 from keeper.trader.account.sealed import checked_charges
-from tests.support.clearing_model import UNIT, USD, B
-from tests.support.statements import cash, connection_to, position, statement_of
+from tests.support.models.clearing import UNIT, USD, B
+from tests.support.models.statements import cash, connection_to, position, statement_of
 
 
 def award(seen, size, dollars, is_counted=True):

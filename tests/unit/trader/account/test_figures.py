@@ -14,9 +14,16 @@ from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.sealed import Missing
 from keeper.trader.connection.reader import Head
 from keeper.trader.vault import cash_out
-from tests.support.clearing_model import USD, USDC, WETH, A, B, address
-from tests.support.statements import cash, connection_to, ether, position, statement_of, unsettled
-from tests.support.stub_lenders import words
+from tests.support.models.clearing import USD, USDC, WETH, A, B, address
+from tests.support.models.statements import (
+    cash,
+    connection_to,
+    ether,
+    position,
+    statement_of,
+    unsettled,
+)
+from tests.support.protocols.stub_lenders import words
 
 KEEPER = {"keeper": "https://one.example", "requests": ()}
 

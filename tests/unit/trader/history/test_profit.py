@@ -31,8 +31,8 @@ from keeper.trader.account.sealed import Missing
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import hex_of
 from keeper.trader.history import profit
-from tests.support.clearing_model import E8, ETH, UNIT, USD, USDC, WETH, A, B, address, chain_spec
-from tests.support.statements import cash, ether, position, statement_of, unsettled
+from tests.support.models.clearing import E8, ETH, UNIT, USD, USDC, WETH, A, B, address, chain_spec
+from tests.support.models.statements import cash, ether, position, statement_of, unsettled
 
 VAULT, FEED = address(A, "Vault"), b"\xfe" * 20
 DOLLAR, ETHER = Token(USDC, b"\x01" * 20, 6), Token(WETH, b"\x02" * 20, 18)

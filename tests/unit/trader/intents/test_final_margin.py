@@ -12,8 +12,8 @@ from keeper.trader.connection.reader import Head
 from keeper.trader.intents.intent import IntentStep
 from keeper.trader.intents.steps import read_step
 from keeper.trader.protection import watch as protection
-from tests.support.clearing_model import USD, B
-from tests.support.statements import cash, position, statement_of
+from tests.support.models.clearing import USD, B
+from tests.support.models.statements import cash, position, statement_of
 
 HELD = [cash(3_000), position(1)]
 CONNECTION = Mock(venues=[])

@@ -8,8 +8,8 @@ import pytest
 from keeper.settings.network import Token
 from keeper.trader.vault import balances as vault
 from keeper.trader.vault import cash_out
-from tests.support.clearing_model import USD, WETH, A, B
-from tests.support.statements import PARAMETERS, cash, connection_to, ether, statement_of
+from tests.support.models.clearing import USD, WETH, A, B
+from tests.support.models.statements import PARAMETERS, cash, connection_to, ether, statement_of
 
 
 def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):

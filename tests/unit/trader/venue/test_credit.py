@@ -6,8 +6,8 @@ import pytest
 
 from keeper.trader.account.sealed import Missing
 from keeper.trader.venue import credit
-from tests.support.clearing_model import USD, B
-from tests.support.statements import PARAMETERS, cash, connection_to, position, statement_of
+from tests.support.models.clearing import USD, B
+from tests.support.models.statements import PARAMETERS, cash, connection_to, position, statement_of
 
 NEEDED, SPARE = 500 * USD, 200 * USD
 

@@ -7,8 +7,8 @@ import pytest
 from keeper.snapshot.queries.objects import AccountRequest
 from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader.venue.open_withdrawals import conflict_warning
-from tests.support.clearing_model import USD, B, address
-from tests.support.statements import cash, statement_of
+from tests.support.models.clearing import USD, B, address
+from tests.support.models.statements import cash, statement_of
 
 
 @pytest.mark.parametrize("state", ["served", "waiting"])

@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.hashing import type_hash
 from keeper.venues.aave_v3.events import touched
-from tests.support.stub_lenders import ALICE, BOB, POOL, USDC_TOKEN, WETH_TOKEN, event
+from tests.support.protocols.stub_lenders import ALICE, BOB, POOL, USDC_TOKEN, WETH_TOKEN, event
 
 NO_REFERRAL = bytes(20)
 

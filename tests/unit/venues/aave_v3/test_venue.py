@@ -23,7 +23,7 @@ from keeper.venues.lending.observed_liquidations import valued_liquidations
 from keeper.venues.port import Near, account_of, user_of
 from keeper.venues.swaps import uniswap_v3
 from keeper.venues.swaps.collateral_sales import Sales
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     ALICE,
     BLUE,
     BOB,

@@ -20,7 +20,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signing.signer import Signer
 from keeper.venues.lending.price_auction import MAX_CALL, AuctionSection, decode_price_update, parse
-from tests.support.mev_share import MevShare, mev_share, update
+from tests.support.liquidator.mev_share import MevShare, mev_share, update
 
 FEED = "0x" + "5a" * 20
 FEEDS = {bytes.fromhex(FEED[2:])}

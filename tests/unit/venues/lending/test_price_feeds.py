@@ -3,7 +3,7 @@
 from keeper.chain.port import Call
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.lending.price_feeds import find_feeds, with_answers
-from tests.support.stub_lenders import StubChain, words
+from tests.support.protocols.stub_lenders import StubChain, words
 
 ADAPTER, ORACLE, ETHER_PROXY, ETHER_LOGS, DOLLAR_FEED = (bytes([n]) * 20 for n in range(50, 55))
 STAKED, MARKET = Call(ADAPTER, b"staked"), Call(ORACLE, b"market")

@@ -9,7 +9,7 @@ from keeper.venues.aave_v3 import calls
 from keeper.venues.loans import repay_helper
 from keeper.venues.loans.aave_v3 import AaveMarket
 from keeper.venues.loans.position import TokenPosition
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     ALICE,
     BLUE,
     CHAIN,

@@ -11,7 +11,7 @@ from keeper.venues.loans import balances as module
 from keeper.venues.loans.balances import Balances
 from keeper.venues.loans.gas_reserve import transfer_gas
 from tests.support.manual_clock import ManualClock
-from tests.support.stub_lenders import CHAIN, DOLLAR, KEEPER, USDC_TOKEN, WAD, StubChain
+from tests.support.protocols.stub_lenders import CHAIN, DOLLAR, KEEPER, USDC_TOKEN, WAD, StubChain
 
 
 def tracking(monkeypatch, read):

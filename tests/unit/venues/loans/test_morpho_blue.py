@@ -8,7 +8,7 @@ from keeper.common.reasons import Reason
 from keeper.venues.loans import morpho_blue
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
-from tests.support import stub_lenders as stub
+from tests.support.protocols import stub_lenders as stub
 
 MARKET = b"\x21" * 32
 

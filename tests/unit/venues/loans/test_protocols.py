@@ -12,7 +12,7 @@ from keeper.venues.kinds import Kind
 from keeper.venues.loans import protocols
 from keeper.venues.loans.market import LendingProtocol, read_position
 from keeper.venues.loans.position import Position, TokenPosition
-from tests.support.stub_lenders import ALICE, BOB, POOL, StubChain
+from tests.support.protocols.stub_lenders import ALICE, BOB, POOL, StubChain
 
 DEBT = TokenPosition(BOB, "USDC", 6, 1, 10**8)
 POSITION = Position(ALICE, 1, 2_000_000, (DEBT,), ())

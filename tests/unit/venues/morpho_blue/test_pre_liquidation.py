@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms, decode_terms
-from tests.support.stub_lenders import ORACLE, WAD, words
+from tests.support.protocols.stub_lenders import ORACLE, WAD, words
 
 PERCENT, MARKET = WAD // 100, b"\x21" * 32
 TERMS = PreLiquidationTerms(

@@ -13,7 +13,7 @@ from keeper.venues.morpho_blue.venue import MorphoVenue
 from keeper.venues.port import Near
 from keeper.venues.swaps.collateral_sales import Sales
 from policies.api import legs_of
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     ALICE,
     BLUE,
     BOB,

@@ -10,7 +10,7 @@ from keeper.common.units import symbol
 from keeper.venues.perpetual_v2 import calls
 from keeper.venues.perpetual_v2.venue import PerpVenue
 from keeper.venues.port import account_of
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     ALICE,
     BOB,
     CAROL,

@@ -14,7 +14,7 @@ from keeper.venues.routes.onchain import UniswapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.swaps import uniswap_v3
 from keeper.venues.swaps.collateral_sales import Sales, with_router_version
-from tests.support.stub_lenders import (
+from tests.support.protocols.stub_lenders import (
     BOB,
     CHAIN,
     DEX,

@@ -7,7 +7,7 @@ import pytest
 from keeper.chain.reads import head_since
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from tests.support.stub_lenders import StubChain
+from tests.support.protocols.stub_lenders import StubChain
 
 
 @pytest.mark.parametrize(("viewed", "used"), [(1, 2), (4, 4), (9, 2)])

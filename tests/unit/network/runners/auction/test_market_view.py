@@ -6,7 +6,7 @@ from typing import Any
 from keeper.chain.port import Simulation
 from keeper.network.runners.auction.market_view import market_view, read_bonuses
 from policies import api
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     BTC,
     ETH,
     FIRST_NETWORK,

@@ -32,8 +32,8 @@ from policies import api
 from policies.filling import Filling
 from policies.records.format import UncertifiedBid
 from policies.sandbox.process import PolicySpec
-from tests.support.clearing_model import BOND, NETWORK, USD, A, B
-from tests.support.order_model import KEEPERS, OrderEnv, payee
+from tests.support.models.clearing import BOND, NETWORK, USD, A, B
+from tests.support.models.orders import KEEPERS, OrderEnv, payee
 
 ME, RIVAL, _ = KEEPERS
 

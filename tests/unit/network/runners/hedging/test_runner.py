@@ -45,7 +45,7 @@ from policies.api import (
 )
 from policies.data.initial_state import ETH
 from policies.hedging import Hedging, HedgingConfig, task_of
-from tests.support.scripted_policy import ScriptedPolicy, complete_round
+from tests.support.policies.scripted_policy import ScriptedPolicy, complete_round
 
 NOW, USD, UNIT = 1_700_000_000, 10**6, 10**8
 FIRST, SECOND = ChainId(1), ChainId(2)

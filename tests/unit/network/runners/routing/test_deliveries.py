@@ -11,7 +11,7 @@ from keeper.bridges.tracking import TrackedTransfer
 from keeper.common.hashing import keccak
 from keeper.network.runners.routing.deliveries import RETRY_S, ShipmentDeliveries
 from keeper.transactions.request import Mode, Status, TaskOutcome
-from tests.support.guard_memory_chains import BRIDGE, CROSSING, HOME, KEEPER, MemoryBridge
+from tests.support.guard.memory_chains import BRIDGE, CROSSING, HOME, KEEPER, MemoryBridge
 
 SHIPMENT = SimpleNamespace(id=b"\x01" * 32, bridge=BRIDGE)
 

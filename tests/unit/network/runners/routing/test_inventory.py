@@ -14,7 +14,7 @@ from keeper.network.runners.routing import inventory
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.parameters import BridgeClass
 from policies import api
-from tests.support.warp_chains import AWAY, HOME, USDC, WarpEnv
+from tests.support.bridges.warp_chains import AWAY, HOME, USDC, WarpEnv
 
 ENV = WarpEnv()
 OUT = Crossing(HOME, AWAY, USDC)

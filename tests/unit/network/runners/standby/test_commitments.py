@@ -11,8 +11,8 @@ import trio
 
 from keeper.contracts.standby import StandbyProgress, decode_fill
 from keeper.transactions.reservations import Reservation, TokenUse
-from tests.support.clearing_model import USD, B
-from tests.support.standby_model import BUDGET
+from tests.support.models.clearing import USD, B
+from tests.support.models.standby import BUDGET
 from tests.unit.network.runners.standby.test_service import CALM, CRASH, Rig, duty_bidder
 
 

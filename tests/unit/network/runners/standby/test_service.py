@@ -50,8 +50,8 @@ from keeper.venues.loans.position import Position, TokenPosition
 from policies.api import Act
 from policies.protection import Protection
 from tests.support import conditions
-from tests.support.clearing_model import USD, A, B, address
-from tests.support.standby_model import BUDGET, StandbyEnv
+from tests.support.models.clearing import USD, A, B, address
+from tests.support.models.standby import BUDGET, StandbyEnv
 
 ACCOUNT, POOL, E8 = b"\x11" * 20, address(B, "Pool"), 10**8
 DEBT, CALM, CRASH = 12_000 * USD, 2_000, 1_500

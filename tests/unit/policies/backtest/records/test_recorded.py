@@ -40,8 +40,8 @@ from policies.records.replay import history_of, replay
 from policies.routing import Routing
 from policies.sandbox.process import PolicySpec
 from policies.testing import make_order, make_view
-from tests.support.policy_plugins import bids
-from tests.support.policy_views import market_view, plugin
+from tests.support.policies.plugins import bids
+from tests.support.policies.views import market_view, plugin
 
 ME, RIVAL = b"\x01" * 20, b"\x02" * 20
 SPEC = PolicySpec("liquidation", "policies.liquidation:Liquidation")

@@ -23,7 +23,7 @@ from policies.data.convert import write_ticks
 from policies.data.holdings import AccountHolding
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC
 from policies.records.format import RecordedMarket
-from tests.support.slow_finality import main_parameters
+from tests.support.models.slow_finality import main_parameters
 
 LOW = "closer@bid_share_ppm=100000"
 HIGH = "closer@bid_share_ppm=990000"

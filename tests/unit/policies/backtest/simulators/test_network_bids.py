@@ -9,9 +9,9 @@ from policies.api import USD, Act, Wide
 from policies.backtest.network_terms import FINALITY_S, ROUND_MS
 from policies.backtest.simulators.network import NetworkSimulator
 from policies.backtest.trial import Settings, load_with_settings
-from tests.support.clearing_model import E8, ETH, HOUSE, UNIT, A, B, ClearingEnv, trader
-from tests.support.live_bid import ME, live_auction
-from tests.support.slow_finality import main_parameters
+from tests.support.models.clearing import E8, ETH, HOUSE, UNIT, A, B, ClearingEnv, trader
+from tests.support.models.slow_finality import main_parameters
+from tests.support.policies.live_bid import ME, live_auction
 from tests.unit.policies.backtest.simulators.test_network import record_of
 
 AMPLE = 10_000

@@ -12,7 +12,7 @@ from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.pools import borrowing
 from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.queries.account_cover import account_cover
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     E8,
     ETH,
     HOUSE,

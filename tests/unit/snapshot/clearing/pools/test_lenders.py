@@ -5,7 +5,7 @@ import pytest
 from keeper.contracts.records.ledger import decode
 from keeper.snapshot.clearing.pools.lenders import BAD_DEBT_WAIT_S
 from keeper.snapshot.clearing.pools.pool_credit import LIFETIME_S
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     HOUSE,
     INSURANCE,

@@ -9,7 +9,7 @@ from keeper.common.units import PPM
 from keeper.snapshot.clearing.pools import pool_credit
 from keeper.snapshot.clearing.pools.pool_credit import LIFETIME_S, RESERVE_PPM
 from keeper.snapshot.clearing.pools.pool_value import PoolHoldings
-from tests.support.clearing_model import (
+from tests.support.models.clearing import (
     ETH,
     FIRST_NETWORK,
     HOUSE,

@@ -25,7 +25,8 @@ from keeper.snapshot.competition.tasks.standing_bids import standing_tasks
 from keeper.snapshot.competition.tasks.task_size import HALVING_VIEWS
 from policies import api
 from policies.liquidation import Liquidation
-from tests.support.clearing_model import (
+from tests.support.general_properties.auctions import finalize_late
+from tests.support.models.clearing import (
     BOND,
     BTC,
     E8,
@@ -41,7 +42,6 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
-from tests.support.property_auctions import finalize_late
 
 PARAMETERS = Parameters.devnet([A, B])
 RULES, OWNER = PARAMETERS.liquidation, trader(1)

@@ -5,7 +5,7 @@ import pytest
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.tasks.deleveraging import MAX_TASKS
 from keeper.snapshot.queries.account_cover import account_cover
-from tests.support.clearing_model import BTC, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import BTC, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 
 GAINS = (3_000, 2_000, 1_000)
 

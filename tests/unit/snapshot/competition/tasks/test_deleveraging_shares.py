@@ -8,8 +8,8 @@ from keeper.snapshot.competition.tasks.deleveraging_shares import (
     share_excesses,
 )
 from keeper.snapshot.competition.tasks.task import RequiredClose
-from tests.support.auction_cases import ACCOUNTS, perp, task_of
-from tests.support.clearing_model import BTC, ETH
+from tests.support.models.auction_cases import ACCOUNTS, perp, task_of
+from tests.support.models.clearing import BTC, ETH
 
 
 def shares(excesses, positions, min_value=0, max_tasks=9, exhausted=None):

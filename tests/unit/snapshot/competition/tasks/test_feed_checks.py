@@ -10,7 +10,7 @@ from keeper.snapshot.competition.tasks.feed_checks import (
     is_healthy_at_another_feed,
     unhealthy_at_all_feeds,
 )
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     MARKETS,
     OWNER,
@@ -21,7 +21,7 @@ from tests.support.auction_cases import (
     price,
     view_of,
 )
-from tests.support.clearing_model import BTC, E8, ETH, USDC, A, B
+from tests.support.models.clearing import BTC, E8, ETH, USDC, A, B
 
 
 @pytest.mark.parametrize("size", [0.000001, -0.000001, 900])

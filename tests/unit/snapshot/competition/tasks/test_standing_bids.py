@@ -8,7 +8,7 @@ from keeper.common.units import PPM
 from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.tasks.standing_bids import MAX_STANDING, standing_tasks
 from keeper.snapshot.competition.tasks.task import LiquidationTask
-from tests.support.clearing_model import ETH, UNIT, USD, A, ClearingEnv, trader
+from tests.support.models.clearing import ETH, UNIT, USD, A, ClearingEnv, trader
 
 ALICE = trader(1)
 K = tuple(bytes([50 + i]) * 20 for i in range(3))

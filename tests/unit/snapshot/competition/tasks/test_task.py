@@ -7,7 +7,7 @@ import pytest
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.snapshot.competition.tasks import selection, task
 from keeper.snapshot.competition.tasks.task_size import HALVING_VIEWS, SPARE_STALE_VIEWS
-from tests.support.clearing_model import BTC, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
+from tests.support.models.clearing import BTC, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
 
 LARGE, SMALL, OTHER = trader(1), trader(2), trader(3)
 KEEPER = b"\x32" * 20

@@ -10,7 +10,7 @@ from keeper.snapshot.competition.tasks import task_size
 from keeper.snapshot.competition.tasks.task_size import TaskSizer
 from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Decision
-from tests.support.auction_cases import (
+from tests.support.models.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
     MEMBERS,
@@ -29,7 +29,7 @@ from tests.support.auction_cases import (
     usd,
     view_of,
 )
-from tests.support.clearing_model import BTC, ETH, A, B
+from tests.support.models.clearing import BTC, ETH, A, B
 
 RATE_KEY = OWNER, PARAMETERS.margin.market_of[ETH].underlying
 

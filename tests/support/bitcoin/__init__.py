@@ -1,0 +1,1 @@
+"""A Bitcoin-family chain, its daemon and its vault."""

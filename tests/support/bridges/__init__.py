@@ -1,0 +1,1 @@
+"""Bridges' contracts on local chains, their relayers, and routes over them."""

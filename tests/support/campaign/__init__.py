@@ -1,0 +1,1 @@
+"""The randomised campaign and the economic properties. See docs/development/campaign.md."""

@@ -1,0 +1,1 @@
+"""A committee that runs the consensus core in one process."""

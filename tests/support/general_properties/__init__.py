@@ -1,0 +1,1 @@
+"""The network's general properties: cost, parameters, deployment and incentives."""

@@ -1,0 +1,1 @@
+"""Generate the reference pages and the monitoring files from the code."""

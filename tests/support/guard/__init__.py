@@ -1,0 +1,1 @@
+"""The guard with its chains, its orders and its owners."""

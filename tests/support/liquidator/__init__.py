@@ -1,0 +1,1 @@
+"""The liquidator with its markets and its relays."""

@@ -1,0 +1,1 @@
+"""Models of the contracts, on which the real rules derive their views."""

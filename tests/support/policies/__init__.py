@@ -1,0 +1,1 @@
+"""Policies, and the views, homes and networks in which tests run them."""

@@ -1,0 +1,1 @@
+"""Third-party contracts on local chains, and stand-ins for them."""

@@ -1,0 +1,1 @@
+"""Threshold keys, their ceremonies, and other implementations of FROST."""
