@@ -19,7 +19,10 @@ from functools import cache
 from importlib.resources import files
 from typing import Any
 
-from eth_abi.abi import decode, encode
+from eth_abi.codec import ABICodec
+from eth_abi.encoding import BytesEncoder
+from eth_abi.exceptions import EncodingError
+from eth_abi.registry import BaseEquals, registry
 
 from keeper.common.hashing import keccak
 
@@ -75,15 +78,53 @@ def artifact(name: str) -> Artifact:
     return Artifact(name, tuple(value["abi"]), bytes.fromhex(value["bytecode"][2:]))
 
 
+_VERSION_1_INPUTS = {
+    ("Perps", "increase"): ["uint256", "bytes32", "int256", "uint256"],
+    ("Perps", "reduce"): ["uint256", "bytes32", "uint256", "uint256"],
+}
+"""Functions that only contracts of version 1 have, and that the artifacts therefore lack."""
+
+
+class _ExactBytes(BytesEncoder):
+    """Refuses a short `bytesN`. eth-abi would pad it, and turn an address into another account."""
+
+    def validate_value(self, value: Any) -> None:
+        super().validate_value(value)
+        if 8 * len(value) != self.value_bit_size:
+            self.invalidate_value(value, msg="it is too short")
+
+
+_REGISTRY = registry.copy()
+_REGISTRY.unregister_encoder("bytes<M>")
+_REGISTRY.register_encoder(BaseEquals("bytes", with_sub=True), _ExactBytes)
+_CODEC = ABICodec(_REGISTRY)
+
+
+def _encode(what: str, types: Sequence[str], args: Sequence[object]) -> bytes:
+    try:
+        return _CODEC.encode(types, args)
+    except EncodingError as error:
+        raise ValueError(f"{what} does not accept {args}") from error
+
+
 @cache
-def _function(name: str, function: str) -> tuple[bytes, list[str], list[str]]:
-    entry = artifact(name).entry("function", function)
-    types = _types(entry["inputs"])
-    return (
-        keccak(f"{function}({','.join(types)})".encode())[:4],
-        types,
-        _types(entry["outputs"]),
-    )
+def _function(name: str, function: str, arguments: int = -1) -> tuple[bytes, list[str]]:
+    """Return the selector and the input types of the overload with that many arguments.
+
+    Without such an overload, it is the one with the fewest.
+    """
+    types = _VERSION_1_INPUTS.get((name, function))
+    if types is None:
+        shortest = artifact(name).entry("function", function)
+        overloads = (entry for entry in artifact(name).abi if entry.get("name") == function)
+        entry = next((one for one in overloads if len(one["inputs"]) == arguments), shortest)
+        types = _types(entry["inputs"])
+    return keccak(f"{function}({','.join(types)})".encode())[:4], types
+
+
+@cache
+def _outputs(name: str, function: str) -> list[str]:
+    return _types(artifact(name).entry("function", function)["outputs"])
 
 
 def deploy_data(name: str, *args: object) -> bytes:
@@ -93,7 +134,7 @@ def deploy_data(name: str, *args: object) -> bytes:
         types = _types(compiled.entry("constructor")["inputs"])
     except KeyError:
         types = []
-    return compiled.bytecode + encode(types, args)
+    return compiled.bytecode + _encode(name, types, args)
 
 
 def selector(name: str, function: str) -> bytes:
@@ -102,25 +143,25 @@ def selector(name: str, function: str) -> bytes:
 
 
 def encode_call(name: str, function: str, *args: object) -> bytes:
-    """Return selector and encoded arguments of a call; structs are tuples in field order."""
-    prefix, types, _ = _function(name, function)
-    return prefix + encode(types, args)
+    """Return selector and encoded arguments of a call; structs are tuples in field order.
+
+    Raises:
+        ValueError: a value is not of its type.
+    """
+    prefix, types = _function(name, function, len(args))
+    return prefix + _encode(f"{name}.{function}", types, args)
 
 
 _EXTENDED_RESULTS = {("Perps", "market")}
 """(contract, function) whose result has more fields than in contract version 1. All are static."""
 
 
-def padded_result(name: str, function: str, data: bytes) -> bytes:
-    """Return a call's return data, with zeros for the fields that contract version 1 lacks."""
-    if data and (name, function) in _EXTENDED_RESULTS:
-        return data.ljust(32 * len(",".join(_function(name, function)[2]).split(",")), b"\0")
-    return data
-
-
 def decode_result(name: str, function: str, data: bytes) -> tuple[Any, ...]:
     """Return a call's results. Fields that contract version 1 does not return are 0."""
-    return tuple(decode(_function(name, function)[2], padded_result(name, function, data)))
+    types = _outputs(name, function)
+    if data and (name, function) in _EXTENDED_RESULTS:
+        data = data.ljust(32 * len(",".join(types).split(",")), b"\0")
+    return tuple(_CODEC.decode(types, data))
 
 
 @cache

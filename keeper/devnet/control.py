@@ -8,7 +8,6 @@ The devnet locks its directory while it runs. The lock, not the pid, shows that 
 another process may have the pid after the devnet has ended.
 """
 
-import fcntl
 import json
 import os
 import shlex
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import ConfigError
+from keeper.common.storage.locks import lock_file
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.launch import bootstrap_multiaddr
@@ -107,11 +107,10 @@ class Control:
 
 
 @contextmanager
-def _locked(folder: Path, operation: int) -> Iterator[None]:
+def _opened(folder: Path) -> Iterator[int]:
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        fcntl.flock(descriptor, operation)
-        yield
+        yield descriptor
     finally:
         os.close(descriptor)
 
@@ -132,7 +131,8 @@ def running(folder: Path) -> Iterator[None]:
             remedy=f"stop it with `keeper devnet down {shlex.quote(str(folder))}`, or choose"
             " another --dir",
         )
-    with _locked(folder, fcntl.LOCK_EX):
+    with _opened(folder) as descriptor:
+        lock_file(descriptor, wait=True)
         (folder / STOPPING).unlink(missing_ok=True)
         yield
 
@@ -149,11 +149,8 @@ def continuation(folder: Path) -> str:
 
 
 def _is_running(folder: Path) -> bool:
-    try:
-        with _locked(folder, fcntl.LOCK_SH | fcntl.LOCK_NB):
-            return False
-    except BlockingIOError:
-        return True
+    with _opened(folder) as descriptor:
+        return not lock_file(descriptor, shared=True)
 
 
 def _keeper_row(keeper: KeeperProcess) -> dict[str, Any]:

@@ -18,9 +18,9 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
-from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
+from keeper.contracts import encode_call
 from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.devnet.batch_sender import BatchSender, send_together
@@ -159,7 +159,7 @@ class TraderActions:
         for trader in self.traders:
             amounts[trader.owner] += self._deposit(trader, chain.id)
         sends = [
-            BatchCall(token, bulk_call_data("DevToken", "mint", owner, amount), gas=200_000)
+            BatchCall(token, encode_call("DevToken", "mint", owner, amount), gas=200_000)
             for owner, amount in amounts.items()
             if amount
         ]
@@ -197,7 +197,7 @@ class TraderActions:
         perps = _contract(self.venue, "Perps")
 
         def request(trader: Trader) -> BatchCall:
-            data = bulk_call_data("Perps", "request_credit", trader.index, trader.credit)
+            data = encode_call("Perps", "request_credit", trader.index, trader.credit)
             return BatchCall(perps, data)
 
         await self._send_as_traders(
@@ -213,8 +213,8 @@ class TraderActions:
 
         def calls(trader: Trader, amount: int) -> Iterator[BatchCall]:
             if allowance := allowances.pop(trader.owner, 0):  # once for each owner
-                yield BatchCall(token, bulk_call_data("DevToken", "approve", vault, allowance))
-            yield BatchCall(vault, bulk_call_data("Vault", "deposit", trader.index, token, amount))
+                yield BatchCall(token, encode_call("DevToken", "approve", vault, allowance))
+            yield BatchCall(vault, encode_call("Vault", "deposit", trader.index, token, amount))
 
         sends = [(trader, list(calls(trader, amount))) for trader, amount in deposits]
         await self._send_as_traders(chain.id, sends)
@@ -274,7 +274,7 @@ class TraderActions:
         def order(trader: Trader) -> BatchCall:
             size = abs(trader.size) if closes else trader.size
             # The last argument is the limit price, and 0 accepts any price.
-            data = bulk_call_data("Perps", "order", trader.index, market, size, closes, 0)
+            data = encode_call("Perps", "order", trader.index, market, size, closes, 0)
             return BatchCall(perps, data)
 
         await self._send_as_traders(
@@ -325,7 +325,7 @@ class TraderActions:
         def request(trader: Trader) -> BatchCall:
             amount = trader.on_hub * share_ppm // PPM
             request = trader.index, token, amount, trader.owner
-            return BatchCall(vault, bulk_call_data("Vault", "request_withdraw", *request))
+            return BatchCall(vault, encode_call("Vault", "request_withdraw", *request))
 
         await self._send_as_traders(hub.id, [(trader, [request(trader)]) for trader in traders])
 

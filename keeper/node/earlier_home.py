@@ -8,9 +8,9 @@ A member with `keys/restored` casts no vote that could conflict with one of the 
 `keys/coins.signed`, it signs no Bitcoin payment that spends an output from before the loss.
 """
 
-import os
 from pathlib import Path
 
+from keeper.common.storage.files import replace_file
 from keeper.common.timing.clock import CLOCK
 from keeper.transactions.bitcoin_lock import SIGNED_MARKER_FILE
 
@@ -50,8 +50,4 @@ def mark_restored_if_imported(keys: Path) -> None:
 
 def _write(path: Path, text: str) -> None:
     path.parent.mkdir(mode=0o700, exist_ok=True)
-    path.touch(mode=0o600)
-    with path.open("w") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
+    replace_file(path, text.encode(), 0o600)

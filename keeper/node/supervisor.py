@@ -8,7 +8,6 @@ Two processes in one home would vote twice with one key, which forfeits the bond
 the lock, so it also works between containers that share a volume, and it ends with the process.
 """
 
-import fcntl
 import os
 import tempfile
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ import trio
 
 from keeper.common.errors import ConfigError, StoreBlockedError, first_error
 from keeper.common.storage import disk_reserve
+from keeper.common.storage.locks import lock_file
 from keeper.common.storage.store import Store
 from keeper.node.monitoring.conditions import Alert, readiness
 from keeper.node.monitoring.storage_outage import StorageOutage
@@ -59,9 +59,7 @@ def locked(home: Path) -> Iterator[None]:
     path = home / LOCK_FILE
     file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
+        if not lock_file(file):
             other = os.read(file, 32).decode(errors="replace").strip()
             raise ConfigError(
                 f"another keeper process is using this directory (process {other})",
@@ -69,7 +67,7 @@ def locked(home: Path) -> Iterator[None]:
                 remedy="stop it first, because two processes with one key send conflicting "
                 "transactions, and a member of a network would lose its bond; "
                 "for a second keeper, run `keeper init` in a new directory",
-            ) from error
+            )
         with suppress(OSError):  # on a full disk the lock still holds, and the node waits
             os.ftruncate(file, 0)
             os.write(file, f"{os.getpid()}\n".encode())

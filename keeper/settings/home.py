@@ -8,6 +8,7 @@ Nothing is written until every value has been checked.
 
 import os
 import shutil
+import stat
 import tomllib
 from pathlib import Path
 
@@ -15,7 +16,7 @@ import msgspec
 
 from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.storage.files import read_text
+from keeper.common.storage.files import read_text, replace_file
 from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
 from keeper.settings.keys import Keys
@@ -155,13 +156,9 @@ def check_addresses(p2p: P2p, where: str) -> None:
 
 def write_settings(path: Path, text: str) -> None:
     """Atomically replace `keeper.toml`, preserving its permissions."""
-    temporary = path.with_suffix(".toml.new")
-    temporary.unlink(missing_ok=True)
-    temporary.touch(mode=0o600)  # it may contain API keys
-    temporary.write_text(text, encoding="utf-8", newline="")
-    if path.exists():
-        shutil.copymode(path, temporary)
-    temporary.replace(path)
+    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o600  # it may hold API keys
+    replace_file(path, text.encode(), 0o600)
+    path.chmod(mode)
 
 
 def _settings_text(
@@ -265,6 +262,4 @@ def join_network(
             remedy="correct the file or the option",
         ) from error
     write_settings(path, text)
-    temporary = home / "network.json.new"
-    shutil.copyfile(network_file, temporary)
-    temporary.replace(settings.network_file)
+    replace_file(settings.network_file, network_file.read_bytes())

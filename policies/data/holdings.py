@@ -5,6 +5,7 @@ loan (collateral asset and amount, debt asset and amount). JSON may hold the sam
 holdings in their account. Column names are recognised in English and German.
 """
 
+import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -310,8 +311,8 @@ def _make_holding(
 def _json(path: Path) -> TextTable | None:
     """Return the flattened rows of a JSON file, or None if the file is not JSON."""
     with path.open("rb") as file:
-        head = file.read(64).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
-    if head[:1] not in (b"[", b"{"):
+        head = file.read(64)
+    if not head.decode(json.detect_encoding(head), "replace").lstrip().startswith(("[", "{")):
         return None
     text = read_text(path, MAX_JSON)
     try:

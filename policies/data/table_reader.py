@@ -12,6 +12,7 @@ three lines, as yfinance writes it.
 import bz2
 import csv
 import gzip
+import json
 import lzma
 import zipfile
 import zlib
@@ -23,7 +24,9 @@ from itertools import islice
 from pathlib import Path
 from typing import IO, Any
 
-from keeper.common.storage.files import decode_text, read_file
+import charset_normalizer
+
+from keeper.common.storage.files import read_file
 from policies.data import columnar, json_rows
 from policies.data.table import HeaderTest, TextTable, cells_of, check_size, lines_of
 
@@ -68,15 +71,27 @@ def read(path: Path, is_header: HeaderTest, content_name: str = "prices") -> Tex
         raise ValueError(f"unpacks to more than {MAX_BYTES >> 20} MiB; split it")
     if raw.startswith((columnar.PARQUET, columnar.FEATHER, columnar.FEATHER_V1)):
         return columnar.read(raw)
-    try:
-        text = decode_text(raw)
-    except ValueError:
-        if b"\0" in raw[:4096]:
-            raise
-        # A legacy code page differs from UTF-8 only in letters and symbols, not in digits.
-        text = raw.decode("cp1252", "replace")
+    text = table_text(raw)
     del raw
     return (json_rows.read if json_rows.is_json(text) else _csv)(text, is_header, content_name)
+
+
+def table_text(raw: bytes) -> str:
+    """Return the text of a table in Unicode or in a legacy code page.
+
+    Raises:
+        ValueError: the bytes are not text.
+    """
+    # Rows of numbers resemble no language, so the library's statistics misread up to 4 % of them.
+    # It gets a sample too short to judge, and takes the first encoding that decodes everything.
+    encodings = ["utf_8", json.detect_encoding(raw), "cp1252", "latin_1"]
+    matches = charset_normalizer.from_bytes(
+        raw, steps=1, chunk_size=4, threshold=10, cp_isolation=encodings, preemptive_behaviour=False
+    )
+    text = str(matches[0])
+    if "\0" in text[:4096]:
+        raise ValueError("not a text file")
+    return text
 
 
 def _decompressed(raw: bytes) -> bytes:

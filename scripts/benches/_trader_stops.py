@@ -25,7 +25,6 @@ from keeper.chain import rpc
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.index.audit import PERPS_HOLDINGS
 from keeper.chain.storage import vyper_slot
-from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.chains.facts import FACTS, GWEI
 from keeper.common.units import symbol
 from keeper.contracts import encode_call, triggers
@@ -203,9 +202,9 @@ class Stops(Journey):
         hub, vault = self.wallets[HUB], self.cluster.spec.chain(HUB).vault
         amounts = [abs(holder.dollars) * USD // 2 for holder in self.holders]
         await hub.send(transaction("DevToken", self.token, "mint", CROWD_OWNER, sum(amounts)))
-        approve = BatchCall(self.token, bulk_call_data("DevToken", "approve", vault, sum(amounts)))
+        approve = BatchCall(self.token, encode_call("DevToken", "approve", vault, sum(amounts)))
         deposits = (
-            BatchCall(vault, bulk_call_data("Vault", "deposit", index, self.token, amount))
+            BatchCall(vault, encode_call("Vault", "deposit", index, self.token, amount))
             for index, amount in enumerate(amounts)
         )
         await send_for_crowd(hub, [approve, *deposits])
@@ -216,9 +215,7 @@ class Stops(Journey):
             await self._as_crowd(map(self._opening, holders))
             await trio.sleep(QUOTE_S + 2 * BLOCK_S)  # no member runs, so the feed gives the price
             await self.publish(PRICE_USD)
-            await self._as_crowd(
-                bulk_call_data("Perps", "fill", it.account, pool) for it in holders
-            )
+            await self._as_crowd(encode_call("Perps", "fill", it.account, pool) for it in holders)
         progress(f"{len(self.holders):,} positions are open")
 
     async def _write_credits(self, holders: Sequence[Holder]) -> None:

@@ -133,6 +133,18 @@ def test_commands_have_one_event_loop_and_one_sender() -> None:
     assert modules_with(".submit(", *commands, "keeper.trader") == set()
 
 
+def test_plumbing_has_one_helper_each() -> None:
+    def modules_with(pattern: str) -> set[str]:
+        return {name for name, text in _sources().items() if re.search(pattern, text)}
+
+    assert modules_with(r"\bfcntl\.flock\(") == {"keeper.common.storage.locks"}
+    # A converted record is written as a stream, because it may not fit into memory.
+    writers = {"keeper.common.storage.files", "policies.data.convert"}
+    assert modules_with(r"os\.(replace|link)\b|(temporary|draft)\.replace\(") == writers
+    assert modules_with(r"\.encode_abi\(") <= {"keeper.devnet.contract_harness"}
+    assert modules_with(r"cp1252|charset_normalizer") == {"policies.data.table_reader"}
+
+
 def test_only_the_settings_write_keeper_toml() -> None:
     writers = {module for module, text in _sources().items() if "write_settings(" in text}
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}

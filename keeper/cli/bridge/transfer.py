@@ -24,7 +24,7 @@ from keeper.cli.common.options import CHAIN, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
-from keeper.common.storage.files import read_json
+from keeper.common.storage.files import read_json, replace_file
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config, keys
@@ -95,7 +95,7 @@ async def send_test_transfer(
         quote = await check(1)  # gives the decimals and the minimum amount
         units = _units(quote, amount)
         sent = await _send(settings, sender, await check(units), units, ask=not yes)
-        record.write_text(json.dumps(sent))
+        replace_file(record, json.dumps(sent).encode())
     transaction = bytes.fromhex(sent["transaction"][2:])
     stage = await _follow(
         session, session.sender(ends[1], sender), bridge, crossing, transaction, timeout

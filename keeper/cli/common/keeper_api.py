@@ -1,12 +1,12 @@
 """Ask a running keeper over HTTP, and make sure that it is the keeper of this home."""
 
-import fcntl
 import json
 import shlex
 from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import RemoteFault, UnreachableError
+from keeper.common.storage.locks import lock_file
 from keeper.settings.config import Config
 from keeper.settings.home_files import LOCK_FILE
 
@@ -25,12 +25,9 @@ def is_running(home: Path) -> bool:
     """Return whether a keeper holds the home's lock."""
     try:
         with (home / LOCK_FILE).open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
+            return not lock_file(file, shared=True)
     except FileNotFoundError:
         return False
-    return False
 
 
 def dashboard_url(host: str, port: int) -> str:

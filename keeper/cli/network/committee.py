@@ -32,7 +32,7 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.cli.network.resume import resume
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.storage.files import read_file
+from keeper.common.storage.files import read_file, replace_file
 from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH, config_labels
 from keeper.network.epoch import committee_files
 from keeper.network.epoch.ceremony import GeneratedKey, key_of, supersedes
@@ -163,7 +163,7 @@ def accept(
     files.save(outcome.share, outcome.recovery, settings.password().encode(), kdf_cost)
     others = [card.dial_address for card in plan.cards if card.peer_id != own_keys.peer_id]
     files.addresses.touch(mode=0o600)
-    files.addresses.write_text("\n".join(others) + "\n")
+    replace_file(files.addresses, "\n".join((*others, "")).encode())
     _print_key("The committee has a key", plan, files, outcome.share, as_json)
 
 

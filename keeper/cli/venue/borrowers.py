@@ -16,7 +16,7 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
-from keeper.common.storage.files import read_text
+from keeper.common.storage.files import read_file
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator import borrower_file
@@ -31,6 +31,7 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
+from policies.data.table_reader import table_text
 
 VenueName = Annotated[
     str,
@@ -125,7 +126,7 @@ async def import_borrowers(
     spec = spec_of(settings, venue)
     contract = _contract(spec)
     try:
-        text = read_text(file, borrower_file.MAX_BYTES)
+        text = table_text(read_file(file, borrower_file.MAX_BYTES))
         # A key is a borrower's address, which at Morpho follows a market's id or a contract.
         keys, origin = borrower_file.parse(text, with_markets=isinstance(spec.parsed, MorphoSpec))
     except (ValueError, OSError) as error:

@@ -7,11 +7,9 @@ The file is created atomically (written to a temporary name, synced, then linked
 is never replaced, because an overwritten key is gone.
 """
 
-import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from secrets import token_hex
 from typing import Final
 
 import msgpack
@@ -20,7 +18,7 @@ from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
 
 from keeper.common.errors import KeyFileError
-from keeper.common.storage.files import read_file
+from keeper.common.storage.files import read_file, replace_file
 
 _LABEL: Final = "flowkeeper sealed file"
 _VERSION: Final = 1
@@ -107,24 +105,8 @@ def write_new(path: Path, raw: bytes) -> None:
     Raises:
         KeyFileError: the path already exists, or the folder cannot be written.
     """
-    temporary = path.with_name(
-        f".{path.name}.{token_hex(4)}"
-    )  # pids repeat across container restarts
     try:
-        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        try:
-            with os.fdopen(handle, "wb") as file:
-                file.write(raw)
-                file.flush()
-                os.fsync(file.fileno())
-            os.link(temporary, path)
-        finally:
-            temporary.unlink()
-        folder = os.open(path.parent, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        replace_file(path, raw, 0o600, exclusive=True)
     except FileExistsError as error:
         raise KeyFileError(
             "the key file already exists",

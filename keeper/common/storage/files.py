@@ -1,7 +1,7 @@
-"""Read text, JSON and TOML files within the limits of docs/reference/limits.md.
+"""Read text, JSON and TOML files within the limits of docs/reference/limits.md, and write files.
 
-Text is decoded by its byte-order mark, otherwise as UTF-8. A legacy code page cannot be detected,
-so the error names the first line that is not UTF-8.
+A wrong guess of an encoding would change a password or a setting without an error. So these files
+must be Unicode, whose form their first bytes show.
 """
 
 import json
@@ -13,6 +13,7 @@ from contextlib import suppress
 from itertools import accumulate
 from math import isfinite
 from pathlib import Path
+from secrets import token_hex
 from typing import Any
 
 from keeper.common.errors import ConfigError
@@ -25,14 +26,6 @@ MAX_DEPTH = 16
 Depth is counted before parsing, because the parsers recurse and any library may raise Python's
 recursion limit.
 """
-_BYTE_ORDER_MARKS = (
-    (b"\xef\xbb\xbf", "utf-8"),
-    (b"\xff\xfe\x00\x00", "utf-32-le"),
-    (b"\x00\x00\xfe\xff", "utf-32-be"),
-    (b"\xff\xfe", "utf-16-le"),
-    (b"\xfe\xff", "utf-16-be"),
-)
-"""Byte-order marks. UTF-32-LE comes before UTF-16-LE because it starts with the same bytes."""
 _NOT_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[^"\[\]{}]++', re.DOTALL)
 """Everything in JSON but its brackets. The closing quote is optional to keep the scan linear."""
 _TOML_TEXT = re.compile(
@@ -81,21 +74,16 @@ def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
 
 
 def decode_text(raw: bytes) -> str:
-    """Decode bytes by their byte-order mark, otherwise as UTF-8.
+    """Decode UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
 
     Raises:
         ValueError: the bytes are not text in that encoding.
     """
-    mark, encoding = next(
-        ((m, e) for m, e in _BYTE_ORDER_MARKS if raw.startswith(m)), (b"", "utf-8")
-    )
-    if not mark and 0 in raw[:2]:  # UTF-16 without a mark, as `iconv` writes it
-        encoding = "utf-16-le" if raw[1:2] == b"\0" else "utf-16-be"
     try:
-        text = raw[len(mark) :].decode(encoding)
+        text = raw.decode(json.detect_encoding(raw))
     except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
-        name = encoding[:6].rstrip("-").upper()
+        line = error.object[: error.start].count(b"\n") + 1
+        name = error.encoding[:6].rstrip("-").upper()
         raise ValueError(f"line {line} is not {name} text; save the file as UTF-8") from None
     if "\0" in text:
         raise ValueError("not a text file")
@@ -214,15 +202,25 @@ def _reject_fraction(text: str) -> int:
     raise ValueError(f"{text[:80]} is not an integer")
 
 
-def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
-    """Write a file so that a crash or a power loss leaves either its old or its new content."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+def replace_file(path: Path, content: bytes, mode: int = 0o666, *, exclusive: bool = False) -> None:
+    """Write a file so that a crash or a power loss leaves either its old or its new content.
+
+    Raises:
+        FileExistsError: `exclusive` is set, and the file exists.
+        OSError: the file cannot be written.
+    """
+    temporary = path.with_name(f".{path.name}.{token_hex(4)}")
     try:
-        temporary.touch(mode)
+        temporary.touch(mode, exist_ok=False)
         with temporary.open("wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        temporary.replace(path)
+        (os.link if exclusive else os.replace)(temporary, path)
     finally:
         temporary.unlink(missing_ok=True)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)

@@ -21,10 +21,10 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.port import BlockRef
-from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.storage.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol, symbol_text
+from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.drill.forks import constant_code
 from keeper.devnet.drill.report import AccountRow, Drill, Progress, silent
@@ -155,7 +155,7 @@ class _Fork:
         me, token = "0x" + self.keeper.hex(), "0x" + reserve.token.hex()
         amount = hex(FUNDS * 10**reserve.decimals)
         await self.anvil.rpc.call("anvil_dealERC20", [me, token, amount])
-        approval = call_data("DevToken", "approve", self.market.pool, 2**256 - 1)
+        approval = encode_call("DevToken", "approve", self.market.pool, 2**256 - 1)
         request = {"from": me, "to": token, "data": "0x" + approval.hex()}
         await self.anvil.rpc.call("eth_sendTransactionSync", [request])
 

@@ -22,6 +22,7 @@ from keeper.chain.evm.codec import to_hex
 from keeper.chain.evm.multicall import MULTICALL3
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import LocalError, UnreachableError
+from keeper.common.storage.files import replace_file
 from keeper.devnet.chains import AnvilSpec, free_port, mnemonic_key
 from keeper.devnet.gas_faucet import FAUCET_KEYS
 from keeper.devnet.protocols import multicall
@@ -166,9 +167,7 @@ def chain_folder(devnet: Path, chain: int) -> Path:
 
 def request_advance(folder: Path, seconds: int) -> None:
     """Ask the driver of a chain's folder to move that chain's clock forward."""
-    draft = folder / f"{ADVANCE}.new"
-    draft.write_text(str(seconds))
-    draft.replace(folder / ADVANCE)
+    replace_file(folder / ADVANCE, str(seconds).encode())
 
 
 def take_advance(folder: Path) -> int:

@@ -7,7 +7,6 @@ Some of these packages are licensed for tests and local networks only, so they a
 cache and never shipped. Compiled results are cached by the digest of their input.
 """
 
-import fcntl
 import hashlib
 import importlib.util
 import json
@@ -24,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.storage.locks import lock_file
 from keeper.devnet.protocols.npm_registry import fetch_archive
 
 PINNED = {
@@ -87,7 +87,7 @@ def node() -> str:
 def _locked(entry: Path) -> Iterator[None]:
     """Lock an entry of the cache, so that processes that start together create it only once."""
     with entry.with_name(f"{entry.name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        lock_file(lock, wait=True)
         yield
 
 

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from keeper.common.storage.files import replace_file
 from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.orders.typed_data import dumps, loads
 from keeper.guard.setup.context import GuardContext
@@ -42,4 +43,5 @@ def read_draft(path: Path) -> dict[str, Order]:
 
 def write_draft(path: Path, draft: Mapping[str, Order]) -> None:
     """Replace a draft."""
-    path.write_text(json.dumps({key: dumps(SignedProtectOrder(one)) for key, one in draft.items()}))
+    orders = {key: dumps(SignedProtectOrder(one)) for key, one in draft.items()}
+    replace_file(path, json.dumps(orders).encode())

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from keeper.common.formatting import round_up
+from keeper.common.storage.files import replace_file
 from keeper.common.units import NO_DEBT
 from keeper.guard.unwind.order import CURRENT_VERSION, SignedOrder, UnwindOrder
 from keeper.guard.unwind.signing import SigningInputs
@@ -24,7 +25,7 @@ def draft_file(home: Path, owner: bytes) -> Path:
 
 def write_draft(path: Path, order: UnwindOrder) -> None:
     """Store the values of an order that could change before its signature comes back."""
-    path.write_text(json.dumps({name: getattr(order, name) for name in _DRAFTED}))
+    replace_file(path, json.dumps({name: getattr(order, name) for name in _DRAFTED}).encode())
 
 
 def read_draft(path: Path, until: int) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""Build deployments and calls of the project's contracts with web3, and read their views.
+"""Build deployments and calls of the project's contracts, and read their views with web3.
 
 A `Deployer` estimates, signs and sends the results, on any chain. `contract_harness.py` instead
 sends from anvil's unlocked accounts, and takes any ABI. web3 is imported on first use.
@@ -9,20 +9,14 @@ from typing import Any
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.rpc import Rpc, RpcError
-from keeper.chain.web3_contracts import (
-    bound_function,
-    bulk_call_data,
-    call_data,
-    creation_data,
-    decode_call_result,
-)
-from keeper.contracts import artifact
+from keeper.chain.web3_contracts import bound_function
+from keeper.contracts import artifact, decode_result, deploy_data, encode_call
 from keeper.transactions.calls import BatchCall
 
 
 def creation(name: str, *args: object) -> BatchCall:
     """Return the transaction that deploys a contract."""
-    return BatchCall(None, creation_data(name, *args))
+    return BatchCall(None, deploy_data(name, *args))
 
 
 def transaction(
@@ -30,7 +24,7 @@ def transaction(
 ) -> BatchCall:
     """Return the transaction that calls a function. Without `gas`, the sender estimates it."""
     assert to is not None, f"the chain has no {name}"
-    return BatchCall(to, call_data(name, function, *args), value, gas)
+    return BatchCall(to, encode_call(name, function, *args), value, gas)
 
 
 async def view(
@@ -54,19 +48,19 @@ async def bulk_view(
 ) -> list[Any]:
     """Return a view function's first result at the head for each value of its only argument.
 
-    web3's codec encodes and decodes. The RPC layer sends the batch, because web3's own batch of
-    contract calls takes 1.5 s of CPU time for 2,000 accounts, and this function takes 0.04 s.
+    web3's own batch of contract calls takes 1.5 s of CPU time for 2,000 accounts, and this function
+    takes 0.04 s.
 
     Raises:
         RpcError: a call failed.
     """
     calls = [
-        {"to": "0x" + to.hex(), "data": "0x" + bulk_call_data(name, function, argument).hex()}
+        {"to": "0x" + to.hex(), "data": "0x" + encode_call(name, function, argument).hex()}
         for argument in arguments
     ]
     results = []
     for answer in await rpc.batch([("eth_call", [call, "latest"]) for call in calls]):
         if isinstance(answer, RpcError):
             raise answer
-        results.append(decode_call_result(name, function, bytes.fromhex(answer[2:]))[0])
+        results.append(decode_result(name, function, bytes.fromhex(answer[2:]))[0])
     return results

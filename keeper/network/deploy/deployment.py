@@ -115,7 +115,7 @@ async def deploy(
             "plan": plan_digest(plan),
             "key": deployer.hex(),
         }
-        progress.write_text(json.dumps(start) + "\n")
+        replace_file(progress, json.dumps(start).encode() + b"\n")
     started = json.loads(progress.read_text())
     fingerprint = {"plan": plan_digest(plan), "key": deployer.hex()}
     if changed := [name for name, value in fingerprint.items() if started[name] != value]:
@@ -142,7 +142,7 @@ async def deploy(
     await trio.sleep(_SETTLE_BLOCKS * max(timing.block_ms for timing in timings.values()) / 1000)
     for chain in plan.chains:
         await _complete(SessionDeployer(session, chain.id, secret), spec)
-    descriptor_file(path).write_text(json.dumps(spec.to_json(), indent=2) + "\n")
+    replace_file(descriptor_file(path), json.dumps(spec.to_json(), indent=2).encode() + b"\n")
     copy_api(path, plan)
     progress.unlink()
     forget_notes(path)
@@ -154,7 +154,7 @@ def copy_api(path: Path, plan: NetworkPlan) -> bool:
     written = json.loads(read_text(file))
     if not plan.api or written.get("api") == list(plan.api):
         return False
-    file.write_text(json.dumps(written | {"api": list(plan.api)}, indent=2) + "\n")
+    replace_file(file, json.dumps(written | {"api": list(plan.api)}, indent=2).encode() + b"\n")
     return True
 
 

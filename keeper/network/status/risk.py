@@ -9,12 +9,12 @@ tripped circuit breakers. The clearing sums check that every token is conserved.
 """
 
 from collections.abc import Callable
-from pathlib import Path
 
 import structlog
 import trio
 
 from keeper.chain.index.table import Table
+from keeper.common.storage.files import replace_file
 from keeper.common.timing.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.units import ChainId
 from keeper.margin import positions
@@ -115,7 +115,7 @@ class RiskReporter:
             export(risk_report, self._parts.metrics)
             self.tick, self.report = tick, risk_report
         try:
-            write_atomically(self._parts.home / "tick", dump.dump(tick))
+            replace_file(self._parts.home / "tick", dump.dump(tick))
         except OSError as error:  # `keeper audit risk` shows the previous tick meanwhile
             log.warning("tick_not_written", error=str(error))
 
@@ -143,10 +143,3 @@ def _report_inputs(tick: TickFile) -> tuple[object, ...]:
     marks = tick.marks
     # `book` holds the positions, and `board` the tripped circuit breakers.
     return tick.parameters, marks.prices, marks.funding, positions.dump(tick.book), tick.board
-
-
-def write_atomically(path: Path, raw: bytes) -> None:
-    """Replace a file atomically."""
-    temporary = path.with_name(f".{path.name}.new")
-    temporary.write_bytes(raw)
-    temporary.replace(path)

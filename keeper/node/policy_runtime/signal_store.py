@@ -6,7 +6,6 @@ Only somebody who may write to the home can set a signal. The node reads the fil
 policy.
 """
 
-import fcntl
 import time
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import msgspec
 import structlog
 
 from keeper.common.storage.files import read_file, replace_file
+from keeper.common.storage.locks import lock_file
 from policies.api import Signal
 from policies.signals import DatedValue, check_signal, signal_name
 
@@ -57,7 +57,7 @@ class SignalStore:
             ValueError: a limit is exceeded, or the time is in the future or before the stored one.
         """
         with self._file.with_suffix(".lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            lock_file(lock, wait=True)
             values, name, now_ms = self.read(), signal_name(name), time.time_ns() // 10**6
             before = values.pop(name, None)
             if value is not None:

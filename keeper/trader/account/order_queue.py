@@ -10,12 +10,12 @@ from dataclasses import dataclass
 
 from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId, symbol_text
+from keeper.contracts import encode_call
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.expected_fill import expected_wait_s
 from keeper.trader.account.keepers.quotes import OwnQuote, own_quote
 from keeper.trader.account.newest import pending_orders, read_venue
 from keeper.trader.account.stopped_markets import HOLDS_UP, is_unfilled_with_price, stalled_markets
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import NOT_PRICED, OutcomeUnknownError, RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 
@@ -101,7 +101,7 @@ def fill_oldest(connection: Connection, chain: ChainSpec, description: str = _OL
     """
     if quote := own_quote(connection, chain):
         return _send_quote(connection, chain, quote)
-    data = call_data("Perps", "fill", connection.account, connection.account)
+    data = encode_call("Perps", "fill", connection.account, connection.account)
     call = ContractCall(connection.address(chain, "Perps"), data)
     return connection.send(chain.id, [call], description).transaction
 

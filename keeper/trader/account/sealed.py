@@ -1,6 +1,6 @@
 """Describe an account at the cut, the final blocks by which keepers judge it.
 
-A keeper's answer fills this (keeper_answers.py), or else the chains do (final_state.py).
+A keeper's answer fills this (keepers/answers.py), or else the chains do (final_state.py).
 """
 
 from collections.abc import Iterable, Mapping

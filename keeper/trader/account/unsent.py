@@ -5,7 +5,6 @@ locked meanwhile, so the opening of a command that was killed does not count. Th
 order before that command has the receipt, so the file's last line names the block before the send.
 """
 
-import fcntl
 import secrets
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,6 +12,7 @@ from typing import IO
 
 import msgspec
 
+from keeper.common.storage.locks import lock_file
 from keeper.common.units import ChainId
 from keeper.trader.connection.session import Connection
 
@@ -48,7 +48,7 @@ def announced(
             with suppress(OSError):
                 folder.mkdir(parents=True, exist_ok=True, mode=0o700)
                 file = stack.enter_context(path.with_suffix(".new").open("wb", buffering=0))
-                fcntl.flock(file, fcntl.LOCK_EX)
+                lock_file(file, wait=True)
                 file.write(msgspec.json.encode(opening))
                 path.with_suffix(".new").rename(path)
                 stack.callback(path.unlink, missing_ok=True)
@@ -65,9 +65,7 @@ def sent_after(connection: Connection) -> dict[UnsentOpening, int | None]:
     openings, folder = {}, connection.state_dir
     for path in folder.glob(f"unsent-{connection.index}-*.json") if folder else ():
         with suppress(OSError, ValueError), path.open("rb") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
+            if not lock_file(file, shared=True):
                 terms, *heads = file.read().splitlines()
                 opening = msgspec.json.decode(terms, type=UnsentOpening)
                 openings[opening] = int(heads[-1]) if heads else None

@@ -19,9 +19,8 @@ from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8, symbol_text
-from keeper.contracts import decode_result
+from keeper.contracts import decode_result, encode_call
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import refusal
 
 if TYPE_CHECKING:
@@ -236,7 +235,7 @@ class NetworkReader(ABC):
         self, block: str, chain: ChainId, to: bytes, contract: str, function: str, *args: object
     ) -> tuple[Any, ...]:
         """Like `read`, at a block's tag or hexadecimal number."""
-        raw = self.call(chain, to, call_data(contract, function, *args), block)
+        raw = self.call(chain, to, encode_call(contract, function, *args), block)
         try:
             return decode_result(contract, function, raw)
         except DecodingError:

@@ -1,12 +1,11 @@
 """The steps of an intent that are one contract call: "deposit", "lend", "leave", "trigger"."""
 
 from keeper.common.units import symbol
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.contracts.triggers import Trigger, remove_call, set_call
 from keeper.trader.account.newest import read_venue, vaults
 from keeper.trader.account.order_queue import wait_for_orders
 from keeper.trader.account.triggers import TriggerPrices, market_index, refuse_reached, side_of
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.intents.steps import DepositStep, PoolStep, TriggerStep
@@ -24,11 +23,11 @@ def possible_calls(connection: Connection, step: CallStep) -> tuple[list[Contrac
     amount = int(step.terms.amount)
     if isinstance(step, DepositStep):
         token = connection.token(chain, step.terms.token)
-        data = call_data("Vault", "deposit", connection.index, token.address, amount)
+        data = encode_call("Vault", "deposit", connection.index, token.address, amount)
         calls = [ContractCall(address, data) for address in vaults(connection, chain)]
         return calls, topic("Vault", "Balance")
     # `House` takes the requests of a pool's lenders.
-    data = call_data("House", step.action, connection.index, amount)
+    data = encode_call("House", step.action, connection.index, amount)
     return [ContractCall(connection.address(chain, "House"), data)], topic("House", "Wished")
 
 

@@ -3,7 +3,6 @@
 A filler delivers a cross-chain order for a fee.
 """
 
-import fcntl
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -15,6 +14,7 @@ import msgspec
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.storage.files import read_text, replace_file
+from keeper.common.storage.locks import lock_file
 from keeper.common.timing.clock import CLOCK
 from keeper.settings.waits import wait_text
 from keeper.trader.intents.transfers.choice import RouteOption
@@ -193,10 +193,4 @@ class IntentStore:
         """Try to become the only process that runs an intent; yield whether that succeeded."""
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         with (self._folder / f"{intent_id}.lock").open("w") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                locked = False
-            else:
-                locked = True
-            yield locked
+            yield lock_file(file)

@@ -14,7 +14,7 @@ from eth_utils.address import to_checksum_address
 from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.vault_limits import DUST, delay_text, too_large_text
 from keeper.flows.vault_limits import amount_text as amount_text
@@ -26,7 +26,6 @@ from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.newest import vaults
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.statement import Missing, Statement, read_statement
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.receiver import check_payment, check_wallet_exists
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
@@ -101,7 +100,7 @@ def check_depositor(connection: Connection, chain: ChainSpec) -> None:
 def deposit(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> str:
     """Approve and deposit tokens, and return the deposit's transaction hash."""
     vault = vaults(connection, chain)[-1]
-    data = call_data("Vault", "deposit", connection.index, token.address, amount)
+    data = encode_call("Vault", "deposit", connection.index, token.address, amount)
     calls = paying_calls(connection, chain, token, amount, ContractCall(vault, data))
     return connection.send(chain.id, calls, f"deposit {amount_text(amount, token)}").transaction
 
@@ -259,7 +258,7 @@ def request_withdrawal(
 
 def withdrawal_data(connection: Connection, token: Token, amount: int, to: bytes) -> bytes:
     """Return the call data that requests a withdrawal."""
-    return call_data("Vault", "request_withdraw", connection.index, token.address, amount, to)
+    return encode_call("Vault", "request_withdraw", connection.index, token.address, amount, to)
 
 
 def withdrawal_of(
@@ -274,7 +273,7 @@ def withdrawal_of(
 
 
 def _cancellation(connection: Connection, vault: bytes, token: Token) -> ContractCall:
-    data = call_data("Vault", "cancel_withdraw", connection.index, token.address)
+    data = encode_call("Vault", "cancel_withdraw", connection.index, token.address)
     return ContractCall(vault, data)
 
 

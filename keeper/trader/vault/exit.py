@@ -19,13 +19,13 @@ from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError, LocalError, UnreachableError
 from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId, symbol_text
+from keeper.contracts import encode_call
 from keeper.flows.vault_limits import amount_text, delay_s
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.newest import pending_orders, read_venue, vaults
 from keeper.trader.account.queued_releases import queued_releases
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
 from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
@@ -288,7 +288,7 @@ class Exits:
         connection, (chain, address) = self._connection, self._place(one)
         try:
             for release in queued_releases(self._logs, chain, address):
-                data = call_data("Vault", "take_back", connection.index, release.leaf)
+                data = encode_call("Vault", "take_back", connection.index, release.leaf)
                 description = f"take {amount_text(release.amount, release.token)} out of the queue"
                 connection.send(chain.id, [ContractCall(address, data)], description)
         except FlowkeeperError as error:
@@ -296,7 +296,7 @@ class Exits:
 
     def _start(self, chain: ChainSpec, address: bytes) -> VaultExit:
         connection = self._connection
-        call = ContractCall(address, call_data("Vault", "start_exit", connection.index))
+        call = ContractCall(address, encode_call("Vault", "start_exit", connection.index))
         block = connection.send(chain.id, [call], "start the exit").block
         with suppress(OSError, LocalError):  # a challenged exit then counts as not started
             self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -341,7 +341,7 @@ class Exits:
     def _pay(self, chain: ChainSpec, address: bytes, held: ExitAmount, to: bytes) -> ExitAmount:
         connection = self._connection
         token = connection.token(chain, held.token)
-        data = call_data("Vault", "exit", connection.index, token.address, to)
+        data = encode_call("Vault", "exit", connection.index, token.address, to)
         connection.call(chain.id, address, data)
         description = f"finish the exit of {amount_text(held.amount, token)}"
         receipt = connection.send(chain.id, [ContractCall(address, data)], description)
@@ -352,7 +352,7 @@ class Exits:
     def _cancel(self, chain: ChainSpec, address: bytes) -> None:
         connection = self._connection
         if connection.read(chain.id, address, "Vault", "exit_at", connection.account)[0]:
-            call = ContractCall(address, call_data("Vault", "cancel_exit", connection.index))
+            call = ContractCall(address, encode_call("Vault", "cancel_exit", connection.index))
             connection.send(chain.id, [call], "end the exit")
         self._forget(chain, address)
 

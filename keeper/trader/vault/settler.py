@@ -13,12 +13,11 @@ from keeper.common.abi import word
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.hashing import keccak
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div, ppm_ceil, symbol
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
 from keeper.settings.network import ChainSpec, Token
 from keeper.trader.account.newest import vaults
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
@@ -138,7 +137,7 @@ def next_order_id(
 def open_call(settler: bytes, order: OnchainOrder) -> ContractCall:
     """Return the call that opens an order."""
     struct = (order.fill_deadline, order.order_data_type, order.order_data)
-    return ContractCall(settler, call_data("Intents", "open", struct))
+    return ContractCall(settler, encode_call("Intents", "open", struct))
 
 
 def open_order(
@@ -211,7 +210,7 @@ def locked_orders(
 
 
 def _escape_call(settler: bytes, order_id: bytes) -> ContractCall:
-    return ContractCall(settler, call_data("Intents", "escape", order_id))
+    return ContractCall(settler, encode_call("Intents", "escape", order_id))
 
 
 def escape(connection: Connection, origin: ChainSpec, order_id: bytes) -> list[str]:

@@ -12,14 +12,13 @@ from functools import partial
 
 from keeper.chain.port import Log
 from keeper.common.abi import word
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.vault_limits import delay_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.request_delays import RequestDelay
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.connection.waits import waits_on
@@ -170,7 +169,7 @@ class _PaymentWatch:
             for event in ("Finished", "Stopped")
         )
         take_back = ContractCall(
-            self._vault, call_data("Vault", "take_back", connection.index, leaf)
+            self._vault, encode_call("Vault", "take_back", connection.index, leaf)
         )
 
         def poll() -> Log | None:

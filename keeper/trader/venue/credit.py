@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, ceil_div
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
@@ -28,7 +28,6 @@ from keeper.trader.account.request_delays import RequestDelay
 from keeper.trader.account.sealed import Missing
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.unsent import unsent_openings
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.connection.waits import final_in_s, waits_on
@@ -267,7 +266,7 @@ def lower_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit
     functions += [("lower_credit", limit)] if limit < granted else []
     venue = connection.address(chain, "Perps")
     calls = [
-        ContractCall(venue, call_data("Perps", function, connection.index, amount))
+        ContractCall(venue, encode_call("Perps", function, connection.index, amount))
         for function, amount in functions
     ]
     receipt = connection.send(chain.id, calls, f"lower the credit to {dollars(limit)}")
@@ -291,7 +290,7 @@ def request_credit(
         RefusedError: it was replaced, or with `check`, the collateral no longer covers it.
     """
     venue, account = connection.address(chain, "Perps"), connection.account
-    call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
+    call = ContractCall(venue, encode_call("Perps", "request_credit", connection.index, limit))
     receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
     nonce = unsigned(receipt.log(topic("Perps", "CreditRequested")).data, 1)
     own_fills = OwnFills(connection, chain)

@@ -4,11 +4,11 @@ Two commands that checked at once would each count on the same credit. The venue
 the second order. Before contract version 7, it would cancel that order and keep its fee.
 """
 
-import fcntl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import IO
 
+from keeper.common.storage.locks import lock_file
 from keeper.common.units import ChainId
 from keeper.trader.connection.session import Connection
 
@@ -40,10 +40,9 @@ def opening_turn(connection: Connection, chain: ChainId, *, waits: bool = True) 
 
 def _has_turn(connection: Connection, chain: ChainId, file: IO[str]) -> bool | None:
     try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        connection.head(chain)  # the page can stop a job only at a request
-        return None
+        if lock_file(file):
+            return True
     except OSError:  # the file system has no locks
-        pass
-    return True
+        return True
+    connection.head(chain)  # the page can stop a job only at a request
+    return None

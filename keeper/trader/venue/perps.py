@@ -12,7 +12,7 @@ from functools import partial
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.contracts import topic
+from keeper.contracts import encode_call, topic
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.triggers import order_call as order_data
 from keeper.settings.network import ChainSpec
@@ -30,7 +30,6 @@ from keeper.trader.account.triggers import (
     refuse_ending,
     refuse_reached,
 )
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import (
     ORDER_PENDING,
     RefusedError,
@@ -220,12 +219,12 @@ def order_call(
     """Return the call that places an order. The arguments are those of `place_order`."""
     arguments = (connection.index, symbol(market.name), size)
     if market.fill_fee is None:  # a venue of the first release
-        data = call_data("Perps", "reduce" if close else "increase", *arguments, worst_e8)
+        data = encode_call("Perps", "reduce" if close else "increase", *arguments, worst_e8)
     elif triggers.sets_any:
         new = encoded(triggers, market_index(connection, market.chain, market.name), size)
         data = order_data(*arguments, close, worst_e8, new)
     else:
-        data = call_data("Perps", "order", *arguments, close, worst_e8)
+        data = encode_call("Perps", "order", *arguments, close, worst_e8)
     return ContractCall(connection.address(market.chain, "Perps"), data)
 
 

@@ -1,6 +1,5 @@
 """Store the notes of `SessionSender`: a command's signed transactions that were not seen mined."""
 
-import fcntl
 import json
 import os
 from collections.abc import Iterator
@@ -9,6 +8,7 @@ from pathlib import Path
 
 from keeper.common.errors import LocalError
 from keeper.common.storage.files import read_text, replace_file
+from keeper.common.storage.locks import lock_file
 from keeper.transactions.signing.signer import call_of
 
 
@@ -21,16 +21,12 @@ def _delete_lock(path: Path) -> None:
         path.unlink()
 
 
-def _take_lock(path: Path, stack: ExitStack, flags: int = 0) -> bool:
+def _take_lock(path: Path, stack: ExitStack, *, wait: bool) -> bool:
     """Lock a file, and delete it when `stack` closes. Return False if another holder came first."""
     with ExitStack() as attempt:
         file = os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)
         attempt.callback(os.close, file)
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | flags)
-        except BlockingIOError:
-            return False
-        if os.fstat(file).st_nlink == 0:
+        if not lock_file(file, wait=wait) or os.fstat(file).st_nlink == 0:
             return False
         attempt.callback(_delete_lock, path)
         stack.push(attempt.pop_all())
@@ -57,7 +53,7 @@ class PendingTransactions:
         with ExitStack() as stack:
             # In a folder that cannot be written, `put` fails too, so nothing new is sent.
             with suppress(OSError):
-                if not _take_lock(path, stack, fcntl.LOCK_NB):
+                if not _take_lock(path, stack, wait=False):
                     raise OutcomeUnknown(
                         "another process or thread is making the same call, so this one sent"
                         " nothing",
@@ -88,10 +84,8 @@ class PendingTransactions:
         """
         try:
             with ExitStack() as stack:
-                folder = os.open(self._path.parent, os.O_RDONLY)
-                stack.callback(os.close, folder)
                 # The folder cannot serve as the lock, because a devnet locks its own while it runs.
-                while not _take_lock(self._path.with_suffix(".file.lock"), stack):
+                while not _take_lock(self._path.with_suffix(".file.lock"), stack, wait=True):
                     pass
                 rows = self._read()
                 if raw is None:
@@ -99,7 +93,6 @@ class PendingTransactions:
                 elif raw.hex() not in rows.values():
                     rows[f"{name}/{len(self.find(name))}" if name in rows else name] = raw.hex()
                 replace_file(self._path, json.dumps(rows, indent=2).encode() + b"\n")
-                os.fsync(folder)
         except OSError as error:
             raise LocalError(
                 f"cannot write the file of pending transactions: {error.strerror}",

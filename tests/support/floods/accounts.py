@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from keeper.chain.evm.codec import to_hex
-from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.units import symbol
+from keeper.contracts import encode_call
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.crowd import CROWD_OWNER, send_for_crowd
@@ -42,11 +42,11 @@ class Accounts:
 
     def at_venue(self, function: str, *arguments: Any) -> BatchCall:
         """Return a call of the venue."""
-        return BatchCall(self.perps, bulk_call_data("Perps", function, *arguments), gas=GAS)
+        return BatchCall(self.perps, encode_call("Perps", function, *arguments), gas=GAS)
 
     def at_vault(self, function: str, *arguments: Any) -> BatchCall:
         """Return a call of the hub's vault."""
-        return BatchCall(self.vault, bulk_call_data("Vault", function, *arguments), gas=GAS)
+        return BatchCall(self.vault, encode_call("Vault", function, *arguments), gas=GAS)
 
     async def send(self, trader: Trader, call: BatchCall) -> None:
         """Send a call with a trader's own key."""
@@ -65,7 +65,7 @@ class Accounts:
         await self.cluster.wallets[self.hub].send(
             transaction("DevToken", self.token, "mint", trader.owner, uusd)
         )
-        data = bulk_call_data("DevToken", "approve", self.vault, uusd)
+        data = encode_call("DevToken", "approve", self.vault, uusd)
         approve = BatchCall(self.token, data, gas=GAS)
         is_crowd = trader.owner == CROWD_OWNER
         await (self.send_as_crowd([approve]) if is_crowd else self.send(trader, approve))

@@ -32,7 +32,6 @@ from keeper.devnet.services.book_server import EXCHANGES_FILE
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
-from keeper.trader.connection.call_data import call_data
 from keeper.web.client import get_json
 from tests.support.anvil import pinned_anvil
 from tests.support.exchanges.memory_books import SECTION, memory_books
@@ -378,7 +377,7 @@ def run_in_world[T](setting: Setting, story: Callable[[World], Awaitable[T]]) ->
         patch("keeper.chain.bitcoin.client.POLL_S", TICK_S),
         patch("keeper.node.dashboard.overview.POLL_S", 2 * TICK_S),
         patch("keeper.network.status.risk.REPORT_INTERVAL_S", 60),
-        patch("keeper.trader.connection.reader.call_data", cache(call_data)),
+        patch("keeper.trader.connection.reader.encode_call", cache(encode_call)),
         virtual_keepers(start_s=start_of_step(ETHEREUM_STEPS), has_sandbox=False) as virtual,
     ):
         return trio.run(main, clock=virtual)

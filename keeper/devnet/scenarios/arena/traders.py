@@ -16,10 +16,10 @@ from typing import Any
 
 import trio
 
-from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.abi import word
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts import encode_call
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.triggers import Side, Trigger, order_call
 from keeper.devnet.batch_sender import BatchSender
@@ -138,7 +138,7 @@ class ArenaTraders:
 
     def _at_venue(self, function: str, *arguments: object) -> BatchCall:
         """Return a call for the sender's first margin account."""
-        return BatchCall(self._perps, bulk_call_data("Perps", function, 0, *arguments), gas=GAS)
+        return BatchCall(self._perps, encode_call("Perps", function, 0, *arguments), gas=GAS)
 
     async def _view(self, function: str, account: bytes) -> Any:
         rpc = self._cluster.chains[self._venue.id].rpc
@@ -213,7 +213,7 @@ class ArenaTraders:
         vault = self._hub.vault
         await wallet.send(
             *_mint_and_approve(token, wallet.address, vault, amount),
-            BatchCall(vault, bulk_call_data("Vault", "deposit", 0, token, amount), gas=GAS),
+            BatchCall(vault, encode_call("Vault", "deposit", 0, token, amount), gas=GAS),
         )
 
     async def _order(self, number: int) -> None:
@@ -260,6 +260,6 @@ def deposit_for(equity: int, last_limit: int, rng: random.Random) -> int:
 
 def _mint_and_approve(token: bytes, owner: bytes, spender: bytes, amount: int) -> list[BatchCall]:
     return [
-        BatchCall(token, bulk_call_data("DevToken", function, party, amount), gas=GAS)
+        BatchCall(token, encode_call("DevToken", function, party, amount), gas=GAS)
         for function, party in (("mint", owner), ("approve", spender))
     ]

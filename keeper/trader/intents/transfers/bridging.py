@@ -17,8 +17,8 @@ from keeper.chain.gas_estimates import MARGIN_PPM, CallKind
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.units import ppm_ceil
+from keeper.contracts import encode_call
 from keeper.trader.account import newest
-from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.steps import TransferStep
@@ -41,7 +41,7 @@ def deposit(payment: StepPayment) -> None:
     chain, amount = connection.chain(step.record.chain), int(step.terms.amount)
     token = connection.token(chain, step.terms.token)
     if step.record.state == "planned":
-        data = call_data("Vault", "deposit_for", codec.data(step.terms.to), token.address, amount)
+        data = encode_call("Vault", "deposit_for", codec.data(step.terms.to), token.address, amount)
         call = ContractCall(newest.vaults(connection, chain)[-1], data)
         payment.send(lambda: (call, amount), "to the vault")
     step.progress.outcome = f"{amount_text(amount, token)} is in the margin account"

@@ -16,7 +16,6 @@ from unittest.mock import patch
 import msgpack
 import trio
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.hashing import keccak
 from keeper.contracts import encode_call
 from keeper.devnet import launch
@@ -115,7 +114,7 @@ class WithheldReveals(Member):
         await super().warm_up(world)
         hub, contract = world.chains[0], self._cluster.contracts[0].contract
         for key in self._bidder_keys:
-            data = _hex(call_data("Bonds", "join", self._admin, peer_id_of(key)))
+            data = _hex(encode_call("Bonds", "join", self._admin, peer_id_of(key)))
             sender = _hex(BatchSender.account(key))
             hub.send(sender, _hex(contract("Bonds")), data, wei=launch.BOND_WEI // 10)
         self._members = self._peers.wire.running()
