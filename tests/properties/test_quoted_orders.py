@@ -6,6 +6,7 @@ from keeper.common.units import PPM
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.queries.outcomes import Refusal
+from tests.support.campaign.chains import WETH
 from tests.support.campaign.economy import HUB, LARGE, SMALL
 from tests.support.campaign.quoted_economy import new_economy
 from tests.support.contracts import ETH_USD, USD
@@ -277,3 +278,31 @@ def test_a_leaver_waits_for_a_large_unfilled_order_and_bears_its_part(notional, 
         assert 3_000_000 - net.tokens(net.id("other")) == pytest.approx(
             net.result("trader") / 2, rel=0.02
         )
+
+
+@pytest.mark.parametrize("lag", [0.015, -0.015, 0.048])
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_lender_gains_nothing_by_trading_while_the_feeds_lag(lag, joins):
+    def lenders_result(*, feeds_lag):
+        net = new_economy()
+        if not joins:
+            net.lend(LARGE, "other", 3_000_000)
+            net.wait(4)
+        net.prepare(trader=2_200_000)
+        if feeds_lag:
+            net.feed_prices = {(at, name): net.price for at in range(3) for name in (ETH_USD, WETH)}
+        net.price *= 1 - lag
+        net.let_pass(10)
+        net.place("trader", -2_000_000 if lag > 0 else 2_000_000)  # at the feeds' price, a loss
+        net.soon()
+        if joins:
+            net.lend(LARGE, "other", 3_000_000)
+            net.wait(4)
+            net.feed_prices = {}
+        net.leave(LARGE, "other")
+        net.wait(6)
+        return net.tokens(net.id("other")) - 3_000_000
+
+    fair = lenders_result(feeds_lag=False)
+    assert abs(fair) < 2_000
+    assert lenders_result(feeds_lag=True) == pytest.approx(fair, abs=50)

@@ -97,6 +97,9 @@ def test_the_history_stays_bounded_in_a_finality_stall_and_keeps_the_final_block
             cut={1: SimpleNamespace(timestamp=0)},
             prices={ETH_USD: AgreedPrice(ETH_USD, 7 + now, stale=False)},
             is_disputed=lambda _: False,
+            network=SimpleNamespace(chains=()),
+            parameters=SimpleNamespace(margin=SimpleNamespace(market_of={})),
+            faults=0,
         )
         history = sampled(view, 1, history)
         assert len(history[ETH_USD]) <= MAX_SAMPLES

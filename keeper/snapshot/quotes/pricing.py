@@ -69,6 +69,11 @@ class MarketPricing:
             return max(price, ppm_ceil(min(self.agreed_e8), PPM - GAIN_BAND_PPM))
         return min(price, max(self.agreed_e8) * (PPM + GAIN_BAND_PPM) // PPM)
 
+    def middle_price(self) -> int:
+        """Return the exchanges' middle price; 0 if too few have one, or if it is far off."""
+        middle = (self.bid_e8 + self.ask_e8) // 2
+        return middle if self.has_exchanges and self._is_plausible(middle) else 0
+
     def price(self, terms: DueTerms, now_s: int) -> int:
         """Return an order's price before its impact, or 0 if it gets none now."""
         if now_s - terms.due_at not in QUOTED_AGES_S:

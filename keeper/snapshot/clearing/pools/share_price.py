@@ -2,7 +2,11 @@
 
 Keepers know the positions of the venue's final block, which is one finality period old. At the
 newest price, a lender would gain or lose on positions that have been closed since. While a lender
-waits, the ledger therefore keeps the agreed prices back to that block's time.
+waits, the ledger therefore keeps the prices back to that block's time.
+
+Orders fill at the exchanges' price, behind which the feeds lag. At the feeds' price, a new position
+would show a gain or a loss at once, and a lender could trade to move the price of its shares. So
+positions count at the exchanges' price whenever orders do.
 
 The pool's own tokens count at the newest prices, because transfers pay them out at those.
 """
@@ -15,6 +19,7 @@ from keeper.contracts.records.pool import PriceHistory
 from keeper.margin.book import Book
 from keeper.snapshot.clearing.pools.pool_value import PoolHoldings, PoolValue
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.quotes.pricing import ViewPricing
 
 SAMPLES_PER_PERIOD = 64
 """At 16 minutes to finality, a sample is then within about 8 s of every moment."""
@@ -26,12 +31,14 @@ def sampled(context: Context, chain: ChainId, history: PriceHistory) -> PriceHis
     """Return a pool's history with this view's reliable prices, and without the outdated ones."""
     now, cut_time = context.now_ms // 1000, context.cut[chain].timestamp
     interval_s, after = max(1, (now - cut_time) // SAMPLES_PER_PERIOD), {}
+    pricing = ViewPricing(context)
     for market, price in context.prices.items():
         samples = history.get(market, ())
         samples = samples[max(0, bisect_right(samples, cut_time, key=itemgetter(0)) - 1) :]
         is_due = not samples or now >= samples[-1][0] + interval_s
         if is_due and not price.stale and not context.is_disputed(market):
-            samples = (*samples, (now, price.price_e8))
+            quoted = pricing.market(chain, market)
+            samples = (*samples, (now, (quoted and quoted.middle_price()) or price.price_e8))
         if samples:
             after[market] = samples[::2] if len(samples) > MAX_SAMPLES else samples
     return after
