@@ -36,7 +36,7 @@ from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, Outcome
 from tests.support.faults.jobs import PROCESSES, Claim, run_gate, run_jobs
 from tests.support.faults.pinned import PINNED
 from tests.support.faults.runner import Case, Runner, built, import_shared_modules, out_of_time
-from tests.support.faults.stories import STORIES
+from tests.support.faults.stories import PRODUCTS, STORIES
 from tests.support.faults.story import Story
 from tests.support.figures import at_most, figure
 
@@ -54,6 +54,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Run the fault harness.")
     add = parser.add_argument
     add("--story", action="append", choices=STORIES, help="repeatable; all by default")
+    add("--product", choices=PRODUCTS, help="run only its stories, and no lives")
     add("--only", choices=PARTS, help="run these instead of the gate")
     add("--processes", type=int, default=PROCESSES, help="how many stories run at once")
     add("--seed", type=int, default=0, help="chooses each of the gate's cases, and its storms")
@@ -238,7 +239,8 @@ def figures(label: str, outcomes: Sequence[Outcome | None]) -> list[bool]:
 def main() -> bool:
     """Return whether all goals are met."""
     session = Session(options := parse())
-    names = options.story or list(PINNED if options.only == "pinned" else STORIES)
+    chosen = options.story or PRODUCTS.get(options.product)
+    names = chosen or list(PINNED if options.only == "pinned" else STORIES)
     if options.replay is not None:
         return trio.run(session.replay, names[0])
     jobs = {name: partial(trio.run, session.measure, name, story_of(name)) for name in names}
@@ -246,7 +248,7 @@ def main() -> bool:
     pinned_anvil()
     if options.only not in (None, "refusals"):
         return not run_jobs(jobs, options.processes)[0]
-    with_lives = not (options.story or options.only)
+    with_lives = not (chosen or options.only)
     return run_gate(options.seed, jobs, options.processes, with_lives=with_lives)
 
 

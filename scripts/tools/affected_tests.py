@@ -28,7 +28,7 @@ def _is_test(path: str) -> bool:
     return path.startswith("tests/") and Path(path).name.startswith("test_")
 
 
-def _dependencies(path: str, text: str) -> Iterator[str]:
+def modules_named_in(path: str, text: str) -> Iterator[str]:
     """Yield the paths of the modules that a file may load. Some of them do not exist."""
     names = set(_DOTTED.findall(text))
     for package, imported in _FROM_IMPORT.findall(text):
@@ -47,7 +47,7 @@ def _users(changed: Sequence[str], sources: Mapping[str, str]) -> dict[str, set[
     """Return the sources that depend directly on each module and each changed file."""
     users = defaultdict[str, set[str]](set)
     for path, text in sources.items():
-        for dependency in _dependencies(path, text):
+        for dependency in modules_named_in(path, text):
             users[dependency].add(path)
         for package in _COMPUTED_NAME.findall(text):
             for module in fnmatch.filter(sources, package.replace(".", "/") + "*"):

@@ -59,12 +59,6 @@ def test_a_short_life_of_a_trader_ends_in_cash_and_adds_up():
     assert figures["trigger_fills"] == 1
 
 
-@pytest.mark.long
-def test_a_gain_below_the_smallest_transfer_stays_in_the_profit_of_an_emptied_account():
-    rows = harness("--seeds=1798883964", "--tidy", bench="trader_lives")
-    assert {row["name"]: row["value"] for row in rows}["trader_lives_violations"] == 0
-
-
 def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():
     rows = harness("--story=local-rescue", "--story=limited-rescue", "--first=1", "--seeds=0:0")
     figures = {row["name"].removeprefix("faults_"): row["value"] for row in rows}

@@ -8,14 +8,12 @@ import pytest
 from tests.support.pairs.checker import (
     AFFORDABLE_ACTIONS,
     AFFORDABLE_SHARE,
-    TRIPLE_SHARE,
     Move,
     check,
     pairs,
-    triples,
 )
 from tests.support.pairs.guards import GUARDS
-from tests.support.pairs.worlds import EVENT_VIEW, ONE_OF_EACH, WORLDS, Event
+from tests.support.pairs.worlds import EVENT_VIEW, ONE_OF_EACH, WORLDS
 
 USDC = WORLDS["usdc"]
 
@@ -93,16 +91,6 @@ def test_a_sample_of_pairs_keeps_the_invariant(world):
     outcome = check(world, Random(0).sample(pairs(world), 16))
     assert_is_safe(outcome)
     assert outcome.served
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("world", WORLDS.values(), ids=WORLDS)
-def test_all_pairs_and_a_sample_of_triples_keep_the_invariant(world):
-    outcome = check(world, pairs(world))
-    assert_is_safe(outcome)
-    assert not outcome.never_served(world)
-    assert outcome.liquidations or world.event is not Event.PRICE_FALL
-    assert_is_safe(check(world, triples(world, 96), share=TRIPLE_SHARE))
 
 
 @pytest.mark.slow

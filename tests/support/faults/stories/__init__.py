@@ -1,5 +1,7 @@
 """The stories by name, as `module:class`. A module is imported only when its story runs."""
 
+import re
+
 STORIES = {
     "local-rescue": "loans:LocalRescue",
     "limited-rescue": "loans:LimitedRescue",
@@ -87,3 +89,10 @@ STORIES = {
     "flash-swap-unwind": "unwind:FlashSwapUnwind",
     "two-pool-unwind": "unwind:TwoPoolUnwind",
 }
+
+_NETWORK_MODULES = re.compile(r"committee|duty|member|network_commands|policy|stop_loss|trader")
+PRODUCTS = {
+    "network": [name for name, story in STORIES.items() if _NETWORK_MODULES.match(story)],
+    "standalone": [name for name, story in STORIES.items() if not _NETWORK_MODULES.match(story)],
+}
+"""The stories of members and traders, and those of the guard, its owner and the liquidator."""

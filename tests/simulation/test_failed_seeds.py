@@ -1,0 +1,22 @@
+"""Seeds on which a checker of the release has failed. Each runs again in every later release."""
+
+import pytest
+
+from tests.support.figures import lines_of
+
+FAILED_SEEDS = {
+    "small_gain_of_an_emptied_account": "trader_lives --seeds=1798883964 --tidy",
+}
+"""What went wrong → the arguments of `scripts/bench` that replay it."""
+
+
+@pytest.mark.long
+@pytest.mark.anvil
+@pytest.mark.usefixtures("anvil_binary")
+@pytest.mark.parametrize("command", FAILED_SEEDS.values(), ids=FAILED_SEEDS)
+def test_a_seed_that_failed_has_no_violation(command):
+    bench, *options = command.split()
+    figures = lines_of(f"scripts.benches.{bench}", *options)
+    assert {row["value"] for row in figures if row["name"].endswith(("violations", "broken"))} == {
+        0
+    }
