@@ -28,6 +28,8 @@ from tests.support.protocols.lending import ETHER, USD
 
 RESERVE = 0.1
 """The share of a leg's value that the tutorial advises as the reserve."""
+WITH_RECOVERY = CLOSES + RECOVERY
+"""While the price is beyond the level, a liquidation looks like a well-timed exit."""
 AMPLE_MARGIN = 0.5
 """The margin of the winning leg, as a share of its value."""
 
@@ -52,7 +54,7 @@ def _at_hyperliquid(venue: StandInExchange) -> Holdings:
 class Hedger(Borrower):
     """The loan's ether is hedged by a short on Hyperliquid."""
 
-    keeps_exposure = True
+    keeps_exposure, closes = True, WITH_RECOVERY
     experts = (
         {"guard add": AMPLE, "guard pair": "--grace 0 --band 200"},
         {"guard add": AMPLE, "guard pair": "--one-sided"},
@@ -162,8 +164,7 @@ class ShortSeller(HomeUser):
     story = Deposits
     market: Deposits
     size, keeps_exposure = 100_000, True
-    closes = CLOSES + RECOVERY
-    """While the price is beyond the level, a liquidation looks like a well-timed exit."""
+    closes = WITH_RECOVERY
     experts = ({"init": "--mode live", "guard add": f"--max {SAVINGS}"},)
 
     async def open_position(self) -> None:
