@@ -26,7 +26,7 @@ from keeper.snapshot.quotes.pricing import MarketPricing, ViewPricing
 
 STATE_KEY = "quotes"
 QUOTE_KIND = "Quote"
-MAX_PER_VIEW = 32
+MAX_PER_VIEW = 64
 """New quotes in one view, and as many repeats and renewals. This also bounds the state.
 
 Flood: each account with $100 can keep an order due. The smallest wait, and take the feed's price
