@@ -5,7 +5,7 @@
 `VENUE:BORROWERS:SPEED`, such as `aave:100000:fastest`, measures 20 falls of the price on blocks of
 200 ms. The venue is `aave` or `morpho`, and `SPEEDS` has the speeds. The other cases are `pools`,
 `memory` and `relay`. `quick` stands for one case of each speed, and takes several minutes.
-`_liquidator_market.py` describes the chain and the provider.
+`tests/support/liquidator/market.py` describes the chain and the provider.
 """
 
 # ruff: noqa: ASYNC110  (the bench polls other processes)

@@ -66,7 +66,7 @@ FLOODED = (
     Lowered("keeper.snapshot.bounds:MAX_EVALUATED", 6, "requests for credit"),
     Lowered(f"{_CLEARING}.credit:MAX_PER_VIEW", 3, "requests for credit"),
     Lowered(f"{_CLEARING}.release:MAX_PER_VIEW", 2, "withdrawals"),
-    Lowered(f"{_AUCTION}.task:MAX_TASKS", 4, "small margin calls"),
+    Lowered(f"{_AUCTION}.tasks.task:MAX_TASKS", 4, "small margin calls"),
     Lowered(f"{_AUCTION}.bids:MAX_BIDS", 3, "small margin calls"),
     Lowered(f"{_AUCTION}.award:MAX_AWARDS_PER_VIEW", 2, "small margin calls"),
     Lowered("p2p.transport.gossip_router:SEEN_PER_ORIGIN", 8, "old gossip"),
@@ -117,7 +117,7 @@ NOT_FLOODED = {
     ),
     "It needs a stopped feed or an insolvent pool, and the largest positions come first.": _names(
         f"{_DUTIES}.due_calls.wind_down MAX_LISTED",
-        f"{_AUCTION}.deleveraging MAX_TASKS MAX_HEDGES",
+        f"{_AUCTION}.tasks.deleveraging MAX_TASKS MAX_HEDGES",
     ),
     "It bounds a keeper's optional trade, and an order that is left out is refunded or expires.": (
         _names(
@@ -135,7 +135,7 @@ NOT_FLOODED = {
         _names("keeper.network.status.pending_work MAX_JUDGED")
     ),
     "What is left out is served in turn, or fetched again.": _names(
-        f"{_CLEARING}.borrowing MAX_CHARGED",
+        f"{_CLEARING}.pools.borrowing MAX_CHARGED",
         f"{_RUNNERS}.standby.payouts MAX_RETRIES",
         "keeper.network.epoch.records MAX_ASKED",
         "keeper.snapshot.archive MAX_REQUESTED",
@@ -187,8 +187,8 @@ NOT_FILLABLE = {
         "keeper.network.status.snapshots MAX_ACCOUNTS_PER_OWNER",
         "keeper.snapshot.queries.account_basis MAX_FLOW_LEGS",
         "keeper.snapshot.bounds MAX_PER_ACCOUNT",
-        f"{_AUCTION}.close_plan MAX_STEPS MAX_HALVINGS",
-        f"{_AUCTION}.task MAX_LEGS",
+        f"{_AUCTION}.tasks.close_plan MAX_STEPS MAX_HALVINGS",
+        f"{_AUCTION}.tasks.task MAX_LEGS",
         "p2p.consensus.liveness MAX_REQUESTS",
         "p2p.consensus.wal MAX_EVIDENCE_PER_MEMBER",
         "p2p.frost.ceremony MAX_RESTARTS",
@@ -215,7 +215,7 @@ NOT_FILLABLE = {
         "keeper.network.status.vault_balances MAX_WAITING",
         "keeper.snapshot.application STATES_KEPT DERIVED_KEPT MISSING_KEPT",
         f"{_CLEARING}.readings MAX_SAMPLES",
-        f"{_CLEARING}.share_price MAX_SAMPLES",
+        f"{_CLEARING}.pools.share_price MAX_SAMPLES",
         f"{_AUCTION}.payout MAX_PER_VIEW MAX_WAITING MAX_FORMER_MEMBERS",
         f"{_AUCTION}.rounds MAX_REVEALING",
         f"{_REPORTS}.agreement MAX_LAG_VIEWS",
@@ -233,7 +233,7 @@ NOT_FILLABLE = {
     "Only the governor's chains and markets, or a stolen group key, add its entries.": _names(
         f"{_CLEARING}.breakers MAX_PER_VIEW",
         f"{_CLEARING}.heartbeat MAX_PER_VIEW",
-        f"{_CLEARING}.pool_credit MAX_PER_VIEW",
+        f"{_CLEARING}.pools.pool_credit MAX_PER_VIEW",
         f"{_CLEARING}.readings MAX_PAUSED",
         f"{_CLEARING}.veto MAX_PER_VIEW",
         "keeper.snapshot.forgery MAX_RECIPIENTS MAX_QUEUED MAX_UNSPENT",
@@ -245,9 +245,9 @@ NOT_FILLABLE = {
         f"{_AUCTION}.open_awards MAX_VOIDS_PER_VIEW",
         f"{_AUCTION}.penalties MAX_PENALTIES_PER_VIEW",
         f"{_AUCTION}.rebates MAX_PER_VIEW",
-        f"{_AUCTION}.standing_bids MAX_STANDING",
+        f"{_AUCTION}.tasks.standing_bids MAX_STANDING",
         f"{_AUCTION}.state MAX_MERGED_CHARGES",
-        f"{_AUCTION}.task_size MAX_RATES",
+        f"{_AUCTION}.tasks.task_size MAX_RATES",
         "keeper.snapshot.derive MAX_DECISIONS",
         "keeper.snapshot.outstanding MAX_REPEATED_AWARDS",
         "keeper.snapshot.committee.rotation MAX_EXCLUDED",
@@ -271,7 +271,7 @@ NOT_FILLABLE = {
         f"{_RUNNERS}.standby.loan_chain MAX_SENDING",
         f"{_CLEARING}.backoff MAX_DOUBLINGS",
         f"{_AUCTION}.missed_turns MAX_DOUBLINGS",
-        f"{_AUCTION}.task_size MAX_HALVINGS",
+        f"{_AUCTION}.tasks.task_size MAX_HALVINGS",
         f"{LIMITS} publish_queue",
     ),
     "It drops no work: it shortens a list that is shown, or changes how work is done.": _names(
