@@ -177,13 +177,6 @@ async def _read_receipts(rpc: HttpRpc, facts: ChainFacts, blocks: range) -> None
                     facts.reverted.append((sent["hash"], block, _raw(sent["input"])))
 
 
-async def read_all_events(cluster: Cluster) -> dict[ChainId, ChainFacts]:
-    """Read only the logs and the account table of every chain of a cluster."""
-    return {
-        spec.id: await read_events(cluster.chains[spec.id].rpc, spec) for spec in cluster.contracts
-    }
-
-
 async def read_chains(cluster: Cluster) -> dict[ChainId, ChainFacts]:
     """Read every chain of a cluster."""
     return {

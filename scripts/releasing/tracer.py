@@ -21,7 +21,7 @@ VARIABLE = "FLOWKEEPER_INPUTS"
 _TOOL = 4
 """An id of `sys.monitoring` that no debugger, profiler or coverage tool uses."""
 _GENERATED = ".cache/", ".git/", ".venv/"
-_FOREIGN_PROGRAMS = re.compile(r"anvil|cargo|chrom|geth|git$|go$|litecoind|node$|np[mx]$")
+_FOREIGN_PROGRAMS = re.compile(r"anvil|cargo|chrom|geth|git$|go$|ldconfig|litecoind|node$|np[mx]$")
 """They start no Python code of the project. `inputs.ALWAYS` has the sources that they read."""
 _ISOLATING_FLAG = re.compile(r"-[BEIPbsu]*S")
 _IMPORTS = re.compile(r"(?m)^\s*(?:from|import) .*(?:\([^)]*\))?")

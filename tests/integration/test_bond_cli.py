@@ -28,6 +28,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.sessions import session_sender
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
+from tests.support.commands import invoke_in_thread
 from tests.support.contracts import NETWORK, make_seal, members
 from tests.support.trader_chains import GROUP
 
@@ -77,7 +78,7 @@ class Operator:
     async def invoke(self, *options: str, code: int = 0) -> Any:
         """Run `keeper network bond` in a thread, because it runs its own event loop."""
         arguments = ["network", "bond", *options, "--home", str(self.home), "--json"]
-        result = await trio.to_thread.run_sync(partial(CliRunner().invoke, app, arguments))
+        result = await invoke_in_thread(*arguments)
         assert result.exit_code == code, result.output or repr(result.exception)
         return json.loads(result.stdout) if code == 0 else result
 

@@ -3,20 +3,16 @@
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 from eth_abi.abi import encode
-from typer.testing import CliRunner
 
 from keeper.bridges.ccip.config_checks import CcipDeployment
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeCall, LaneTerms, Stage, Transfer, build_lane, step_calls
 from keeper.bridges.reader import read_lanes
-from keeper.cli.main import app
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.route.graph import Graph, Lane, Place
@@ -38,6 +34,7 @@ from tests.support.bridges.ccip_contracts import (
     selector,
 )
 from tests.support.bridges.home import write_home
+from tests.support.commands import invoke_in_thread
 from tests.support.policies.contracts import Contract
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
@@ -371,8 +368,7 @@ async def test_the_route_commands_use_the_on_chain_state_of_lanes(
         async def shown(*arguments: str) -> str:
             for end in env.ends.values():
                 await end.site.harness.anvil.mine(3)
-            run = partial(CliRunner().invoke, app, ["route", *arguments])
-            done = await trio.to_thread.run_sync(run)
+            done = await invoke_in_thread("route", *arguments)
             assert done.exit_code == 0, done.output
             return done.output
 

@@ -2,17 +2,14 @@
 
 import json
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trio
-from typer.testing import CliRunner
 
 from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.port import LaneTerms, Stage
-from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
 from keeper.route.files import parse_graph
@@ -20,6 +17,7 @@ from p2p.scoring import ACCEPT, Ignore, Reject
 from tests.support.anvil import anvil_binary
 from tests.support.bridges.hyperlane import CHAINS, KEYS, VERIFIER, bridged
 from tests.support.bridges.node import home_of, keeper, relayers_of
+from tests.support.commands import invoke_in_thread
 from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
@@ -37,8 +35,7 @@ async def test_the_lanes_command_shows_the_on_chain_state(
 
         async def shown(*options: str) -> str:
             arguments = ["route", "lanes", "--home", str(tmp_path), *options]
-            run = partial(CliRunner().invoke, app, arguments)
-            done = await trio.to_thread.run_sync(run)
+            done = await invoke_in_thread(*arguments)
             assert done.exit_code == 0, done.output
             return done.output
 

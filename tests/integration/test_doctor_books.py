@@ -5,15 +5,11 @@ import json
 import re
 import tomllib
 from contextlib import asynccontextmanager
-from functools import partial
 from unittest.mock import patch
 
 import pytest
-import trio
-from typer.testing import CliRunner
 
 from keeper.cli.common.exchanges import exchanges_section
-from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import launch
@@ -21,15 +17,12 @@ from keeper.devnet.services.book_server import books_settings, serve_books
 from keeper.settings import config
 from keeper.settings.template import section_text
 from tests.support.anvil import anvil_binary, chain_of
+from tests.support.commands import invoke_in_thread
 from tests.support.models.snapshots import SPEC
 
 __all__ = ["anvil_binary"]
 HUB, VENUE = ChainId(31_581), ChainId(31_582)
 E8 = 10**8
-
-
-async def keeper(line):
-    return await trio.to_thread.run_sync(partial(CliRunner().invoke, app, line.split()))
 
 
 @asynccontextmanager
@@ -40,7 +33,7 @@ async def member_home(binary, folder, prices):
         serve_books(prices) as port,
     ):
         await launch.deploy(folder, {HUB: hub, VENUE: venue}, 4)
-        made = await keeper(
+        made = await invoke_in_thread(
             f"init {folder}/home --network {folder}/network.json --rpc {HUB}={hub.url}"
             f" --rpc {VENUE}={venue.url} --password-file {folder}/password --quick-keys"
             " --exchanges Kraken,coinbase,bitstamp"
@@ -62,7 +55,9 @@ async def test_the_doctor_records_each_book_beside_the_feed(
 ):
     record = tmp_path / "books.csv"
     async with member_home(anvil_binary, tmp_path, {"ETH": dollars * E8}) as home:
-        done = await keeper(f"doctor --home {home} --record-books {record} --minutes 0.05 --json")
+        done = await invoke_in_thread(
+            f"doctor --home {home} --record-books {record} --minutes 0.05 --json"
+        )
     findings = [row for row in json.loads(done.stdout) if "never live" not in row["says"]]
     assert findings
     for finding in findings:

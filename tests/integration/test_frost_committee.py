@@ -6,11 +6,11 @@ import re
 import subprocess
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
 from keeper.cli.network.committee import app
 from keeper.common.errors import ConfigError, KeyFileError
@@ -19,6 +19,7 @@ from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import home, keys
 from p2p.frost import keyfile
 from p2p.frost.keys import KeyShare
+from tests.support import commands
 from tests.support.models.clearing import NETWORK
 from tests.support.peers.ports import free_ports
 from tests.support.shared_data import ROOT
@@ -55,11 +56,7 @@ def start(*arguments: str) -> subprocess.Popen[str]:
     )
 
 
-def keeper(*arguments: str) -> str:
-    """Run a command that needs no network in this process."""
-    result = CliRunner().invoke(app, list(arguments), catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.stdout
+keeper = partial(commands.keeper, app=app)
 
 
 @pytest.fixture(scope="module")

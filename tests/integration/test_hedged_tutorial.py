@@ -10,11 +10,10 @@ from string import Template
 
 import pytest
 import trio
-from typer.testing import CliRunner
 
-from keeper.cli.main import app
 from keeper.devnet.scenarios.standalone import basis_trade
 from keeper.web.client import request
+from tests.support.commands import invoke_in_thread
 from tests.support.protocols.lending import CACHE
 from tests.support.timeouts import fail_after
 
@@ -33,7 +32,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         values = {"TRADER": trader, "AAVE": "aave0"}
 
         async def run(*arguments):
-            return await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
+            return await invoke_in_thread(*arguments)
 
         async def step(expected, *more):
             line = lines.pop(0)

@@ -3,18 +3,14 @@
 import json
 import time
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-import trio
-from typer.testing import CliRunner
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.head_age import HeadAge
-from keeper.cli.main import app
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
@@ -45,6 +41,7 @@ from keeper.transactions.calls import BatchCall
 from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
+from tests.support.commands import invoke_in_thread
 from tests.support.released_contracts import released_code
 from tests.support.signing.ceremony import Ceremonies
 
@@ -55,9 +52,7 @@ HUB, VENUE = 31501, 31502
 
 async def invoke(*arguments: str, code: int = 0) -> str:
     """Run `keeper network WORDS` in a thread, as it runs its own loops; return what it said."""
-    result = await trio.to_thread.run_sync(
-        partial(CliRunner().invoke, app, ["network", *arguments])
-    )
+    result = await invoke_in_thread("network", *arguments)
     assert result.exit_code == code, result.output or repr(result.exception)
     return result.output if code == 0 else str(result.exception)
 
@@ -65,7 +60,7 @@ async def invoke(*arguments: str, code: int = 0) -> str:
 async def unsafe(file: str) -> tuple[dict[str, Any], str]:
     """Return the rows of a `verify` that fails for a risk, and its messages."""
     arguments = ["network", "verify", file, "--json"]
-    done = await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
+    done = await invoke_in_thread(*arguments)
     assert (done.exit_code, "UNSAFE" in done.stderr) == (1, True), repr(done.exception)
     return json.loads(done.stdout), done.stderr
 
@@ -162,7 +157,7 @@ async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
 
     async def state(code):
         arguments = ["network", "verify", str(file), "--strict", "--json"]
-        done = await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
+        done = await invoke_in_thread(*arguments)
         assert done.exit_code == code
         return json.loads(done.stdout)["deployment"]
 

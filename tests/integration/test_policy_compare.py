@@ -7,10 +7,8 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 import policies
-from keeper.cli.main import app
 from keeper.devnet.scenarios.arena.market import STRATEGIES
 from policies.api import Kind, LiquidationPolicy
 from policies.backtest.crash_worlds import ARENA_RIVALS, CrashWorlds
@@ -19,6 +17,7 @@ from policies.backtest.world import WorldOptions
 from policies.data.datasets import save_day
 from policies.sandbox.discovery import spec_of
 from policies.sandbox.process import PolicyFault
+from tests.support.commands import keeper
 
 FRAGILE = """
 from policies.api import LiquidationPolicy
@@ -32,12 +31,6 @@ class Fragile(LiquidationPolicy):
 class Absent(LiquidationPolicy):
     def bid(self, quote, view):
         return None
-
-
-def keeper(*words: str) -> str:
-    result = CliRunner().invoke(app, words, catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.stdout
 
 
 def test_a_policy_that_bids_is_better_than_one_that_never_does() -> None:

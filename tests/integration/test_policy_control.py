@@ -8,10 +8,8 @@ import msgspec
 import pytest
 import structlog
 import trio
-from typer.testing import CliRunner
 
 from keeper.cli.common.keeper_api import is_running
-from keeper.cli.main import app
 from keeper.cli.status_text import policy_text
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
@@ -28,6 +26,7 @@ from policies.sandbox import discovery
 from policies.sandbox.kernel import Isolation
 from policies.sandbox.process import ChildProcess, PolicySpec
 from tests.support import conditions
+from tests.support.commands import invoke_in_thread
 from tests.support.policies.views import market_view
 from tests.support.timeouts import fail_after
 
@@ -112,7 +111,7 @@ class Keeper:
         async with trio.open_nursery() as nursery:
             if is_running(self.home):
                 nursery.start_soon(self.until_price, -1)
-            result = await trio.to_thread.run_sync(CliRunner().invoke, app, line)
+            result = await invoke_in_thread(*line)
             nursery.cancel_scope.cancel()
         return str(result.exception) if result.exit_code else json.loads(result.stdout)
 
@@ -327,7 +326,7 @@ async def test_code_that_cannot_read_the_current_state_is_refused(keeper):
     async with keeper.running():
         await keeper.policy.decide(MarketView(200, 0, 0))
         line = ["policy", "rollback", "--home", str(keeper.home)]
-        result = await trio.to_thread.run_sync(CliRunner().invoke, app, line)
+        result = await invoke_in_thread(*line)
         assert "replay: exception: AssertionError" in str(result.exception)
         assert await keeper.price() == 5
 

@@ -6,13 +6,12 @@ import time
 import tomllib
 
 import pytest
-from typer.testing import CliRunner
 
 import policies
-from keeper.cli.main import app
 from policies.api import USD, LiquidationPolicy, setting
 from policies.backtest.trial import Settings
 from policies.data.sources import Opening
+from tests.support.commands import keeper
 
 CRASH = {"start": "2000-01-01T11:58", "end": "2000-01-01T12:20", "opening": Opening(300, step_s=30)}
 SCARCE = Settings(bond=250 * USD)
@@ -31,12 +30,6 @@ class Slow(LiquidationPolicy, budget_ms=2):
         while time.thread_time() < until:
             pass
         return quote.profit
-
-
-def keeper(*words: str) -> str:
-    result = CliRunner().invoke(app, words, catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.stdout
 
 
 def test_a_sweep_names_a_tie_and_says_that_it_has_no_verdict() -> None:

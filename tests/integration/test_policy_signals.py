@@ -4,17 +4,18 @@ import csv
 import json
 import time
 from contextlib import closing
+from functools import partial
 
 import msgspec
 import pytest
 import trio
-from typer.testing import CliRunner
 
 from keeper.cli.policy.app import app
 from keeper.node.policy_runtime.signal_store import SignalStore
 from policies.api import MAX_SIGNALS, Signal
 from policies.data import signals as signal_files
 from policies.records.folder import RecordFolder
+from tests.support import commands
 from tests.support.policies.home import running_policy, write_home
 from tests.support.policies.views import market_view
 
@@ -43,9 +44,7 @@ class Filler(FillingPolicy):
 START_S = 1_722_816_000
 
 
-def run(*arguments):
-    done = CliRunner().invoke(app, [*map(str, arguments), "--json"])
-    return str(done.exception) if done.exit_code else json.loads(done.stdout)
+run = partial(commands.json_or_error, app=app)
 
 
 @pytest.fixture

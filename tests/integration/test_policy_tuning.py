@@ -18,6 +18,7 @@ from policies.api import LiquidationPolicy, setting
 from policies.backtest.crash_worlds import ARENA_RIVALS
 from policies.backtest.sweeps.setting_ranges import parse_range
 from policies.backtest.world import NETWORK_RIVALS
+from tests.support.commands import keeper
 
 NETWORK = "a network with a bond of 1 ETH, against 2 keepers with pacing; the gas of Base."
 CRASH = "--scenario sample --accounts 100 --from 2000-01-01T11:58 --to 2000-01-01T12:20"
@@ -36,12 +37,6 @@ class Share(LiquidationPolicy):
 
     def bid(self, quote, view):
         return quote.profit * self.percent // 100
-
-
-def keeper(line: str) -> str:
-    result = CliRunner().invoke(app, line.split(), catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.stdout
 
 
 def backtest(options: str) -> dict:

@@ -13,16 +13,15 @@ from pathlib import Path
 
 import pytest
 import trio
-from typer.testing import CliRunner
 
 from keeper.chain.http import HttpRpc
-from keeper.cli.main import app
 from keeper.contracts import encode_call
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
 from keeper.devnet.nodes import geth
 from keeper.network.deploy import network_plan
 from tests.support.bitcoin.vault import require_litecoind
+from tests.support.commands import invoke
 from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
 from tests.support.manual import blocks_of
 
@@ -47,12 +46,8 @@ def net(request, tmp_path, anvil_binary):
     assert process.returncode in (0, -signal.SIGTERM)
 
 
-def keeper(*arguments):
-    return CliRunner().invoke(app, [str(argument) for argument in arguments])
-
-
 def answer(*arguments):
-    done = keeper(*arguments, "--json")
+    done = invoke(*arguments, "--json")
     assert done.exit_code == 0, done.exception
     return json.loads(done.stdout)
 
@@ -78,13 +73,13 @@ def test_the_chains_come_with_a_plan_a_faucet_prices_and_a_clock(net):
     assert answer("devnet", "shock", net, "--move", "-10%")["to_e8"] == 2_700 * 10**8
 
     for wrong in ("soon", "0s", "400d"):
-        assert "--by" in str(keeper("devnet", "advance", net, "--by", wrong).exception)
+        assert "--by" in str(invoke("devnet", "advance", net, "--by", wrong).exception)
     first, second = (answer("devnet", "advance", net, "--by", by) for by in ("1s", "14d"))
     for chain in ("chain 31501", "chain 31502"):
         skipped = datetime.fromisoformat(second[chain]) - datetime.fromisoformat(first[chain])
         assert round(skipped.total_seconds() / 86_400) == 14
     for arguments in (("devnet", "status", net), ("network", "join", net)):
-        assert "runs only chains" in str(keeper(*arguments).exception)
+        assert "runs only chains" in str(invoke(*arguments).exception)
 
 
 @pytest.mark.parametrize("net", [("--coins",)], indirect=True)

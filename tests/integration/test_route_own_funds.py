@@ -13,12 +13,10 @@ from sqlite3 import OperationalError
 
 import pytest
 import trio
-from typer.testing import CliRunner
 
 from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
-from keeper.cli.main import app
 from keeper.common.errors import StoreError
 from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber
@@ -32,6 +30,7 @@ from policies.records.format import Decided, RecordReader
 from tests.support.anvil import anvil_binary
 from tests.support.bridges.hyperlane import CHAINS, KEYS, Bridged, bridged
 from tests.support.bridges.node import fund, home_of, keeper
+from tests.support.commands import invoke_in_thread
 from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
 
@@ -150,8 +149,7 @@ async def check_explanation(home: Path, shipment: Shipment) -> None:
     (record,) = (home / "records").glob("*.fkrec")
     acts = [row for row in RecordReader(record) if isinstance(row, Decided)]
     assert acts[0].desk == "funds"
-    run = partial(CliRunner().invoke, app, ["policy", "explain", shipment.task.hex(), str(record)])
-    done = await trio.to_thread.run_sync(run)
+    done = await invoke_in_thread("policy", "explain", shipment.task.hex(), str(record))
     assert done.exit_code == 0, done.output
     assert "is 300000000 short" in done.output.replace("\n", " ")
     assert load(home / "network.json").chain(HOME).tokens

@@ -5,19 +5,16 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from functools import partial
 from math import isqrt
 from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
-from typer.testing import CliRunner, Result
+from typer.testing import Result
 
 from keeper.bridges.reader import read_ticks
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.cli.main import app
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId, symbol
 from keeper.route.files import lane_to_json, parse_graph
@@ -27,6 +24,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import RULE_SET
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.bridges.route_markets import lane as lane_of
+from tests.support.commands import invoke_in_thread
 from tests.support.policies.contracts import (
     CORE,
     LATER,
@@ -194,8 +192,7 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
         graph, lane = tmp_path / "graph.json", {"lanes": [lane_to_json(lane_of(1))]}
 
         async def run(*arguments: str) -> Result:
-            call = partial(CliRunner().invoke, app, ["route", *arguments])
-            return await trio.to_thread.run_sync(call)
+            return await invoke_in_thread("route", *arguments)
 
         async def pools(known: tuple[Token, ...]) -> Result:
             spec = NetworkSpec(

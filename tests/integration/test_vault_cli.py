@@ -2,16 +2,12 @@
 
 import json
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import pytest
-import trio
-from typer.testing import CliRunner
 
-from keeper.cli.main import app
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
@@ -32,6 +28,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.sessions.notes import PendingTransactions
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
+from tests.support.commands import invoke_in_thread
 
 pytestmark = pytest.mark.anvil
 HUB = ChainId(31501)
@@ -97,8 +94,7 @@ class Member:
         """Run `keeper network vault WORDS` in a thread, as it runs its own loop."""
         arguments = ["network", "vault", *options, "--home", str(self.home)]
         env = {"KEEPER_PASSWORD": "secret", "COLUMNS": "200"}
-        run = partial(CliRunner().invoke, app, arguments, env=env)
-        result = await trio.to_thread.run_sync(run)
+        result = await invoke_in_thread(*arguments, env=env)
         assert result.exit_code == code, result.output or repr(result.exception)
         has_printed = code == 0 or isinstance(result.exception, SystemExit)
         return result.stdout if has_printed else str(result.exception)

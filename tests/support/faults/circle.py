@@ -6,9 +6,10 @@ issues". A burn that cannot be fast is attested without a fee once its block is 
 
 import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from enum import StrEnum
+from functools import partial
 from typing import Any
 
 from keeper.bridges import known
@@ -54,16 +55,26 @@ class Outage(StrEnum):
 
 
 class Circle:
-    """Attests a fast burn after `delay_s`. It adds itself to the world's bridges."""
+    """Attests a fast burn after `delay_s`.
 
-    def __init__(self, key: bytes, by_domain: Mapping[int | None, WorldChain], world: World):
-        self.delay_s, self._chains, self._world = float(ATTESTATION_S), by_domain, world
+    Args:
+        key: the attester's.
+        burns: for each domain, returns the logs of the burns that have at least an age in seconds.
+        exceeded_limits: receives a line whenever a keeper passes the rate limit.
+    """
+
+    def __init__(
+        self,
+        key: bytes,
+        burns: Mapping[int | None, Callable[[float], list[Any]]],
+        exceeded_limits: Callable[[str], None],
+    ) -> None:
+        self.delay_s, self._burns, self._report = float(ATTESTATION_S), burns, exceeded_limits
         self.outage: Outage | None = None
         self.outage_since = math.inf
         self._attester = CctpAttester(key, {})
         self._requests: deque[float] = deque(maxlen=MAX_REQUESTS_PER_S + 1)
         self._blocked_until = -math.inf
-        world.bridges.append(self.undelivered_usd)
 
     @property
     def is_on_time(self) -> bool:
@@ -72,12 +83,6 @@ class Circle:
 
     def set_outage(self, outage: Outage | None) -> None:
         """Begin an outage, or end it."""
-        if Outage.PAUSED in (outage, self.outage):
-            flag = f"0x{outage is Outage.PAUSED:064x}"
-            for chain in self._chains.values():
-                chain.anvil("anvil_setStorageAt", MESSENGER, _PAUSED_SLOT, flag)
-                sender = chain.anvil("eth_accounts")[0]
-                chain.send(sender, sender)  # the next block has the new flag
         self.outage, self.outage_since = outage, clock.now()
         self._attester.allowance = 0 if outage is Outage.EXHAUSTED else _ALLOWANCE
         self._attester.fee_ppm = _HIGH_FEE_PPM if outage is Outage.SLOW else FEE_PPM
@@ -95,9 +100,9 @@ class Circle:
         if "/fees/" in request.path:
             response = attester._fees("")
         else:
-            for domain, chain in self._chains.items():
+            for domain, burns in self._burns.items():
                 if request.path.endswith(f"/{domain}") and self.outage is not Outage.PAUSED:
-                    self._attest(chain)
+                    self._attest(burns)
             response = attester._answer(request.query)
         return HttpReply(response.body, response.status)
 
@@ -107,22 +112,40 @@ class Circle:
         is_over = len(self._requests) > MAX_REQUESTS_PER_S and now - self._requests[0] < 1
         if is_over and now >= self._blocked_until:
             self._blocked_until = now + BLOCKED_S
-            self._world.exceeded_limits.append(
-                f"Circle got more than {MAX_REQUESTS_PER_S} requests in a second"
-            )
+            self._report(f"Circle got more than {MAX_REQUESTS_PER_S} requests in a second")
         return now < self._blocked_until
 
-    def _attest(self, chain: WorldChain) -> None:
+    def _attest(self, burns_of_age: Callable[[float], list[Any]]) -> None:
         attested = self._attester.attested
         for age_s in (self.delay_s, max(self.delay_s, STANDARD_S)):
             burns = [
                 log
-                for log in _burns(chain, age_s)
+                for log in burns_of_age(age_s)
                 if attested.get(log["transactionHash"], [{}])[0].get("status") != "complete"
             ]
             for log in burns:
                 attested.pop(log["transactionHash"], None)
             self._attester.attest(burns, is_final=age_s >= STANDARD_S)
+
+
+class WorldCircle(Circle):
+    """The service for a world's chains, whose contracts it can pause."""
+
+    def __init__(self, key: bytes, by_domain: Mapping[int | None, WorldChain], world: World):
+        burns = {domain: partial(_burns, chain) for domain, chain in by_domain.items()}
+        super().__init__(key, burns, lambda line: world.exceeded_limits.append(line))
+        self._chains = by_domain
+        world.bridges.append(self.undelivered_usd)
+
+    def set_outage(self, outage: Outage | None) -> None:
+        """Begin an outage, or end it."""
+        if Outage.PAUSED in (outage, self.outage):
+            flag = f"0x{outage is Outage.PAUSED:064x}"
+            for chain in self._chains.values():
+                chain.anvil("anvil_setStorageAt", MESSENGER, _PAUSED_SLOT, flag)
+                sender = chain.anvil("eth_accounts")[0]
+                chain.send(sender, sender)  # the next block has the new flag
+        super().set_outage(outage)
 
     def undelivered_usd(self) -> float:
         """Return the dollars that are burned, and not minted on their destination."""
@@ -145,7 +168,7 @@ def _burns(chain: WorldChain, age_s: float) -> list[Any]:
     return chain.logs(query, head)
 
 
-def circle_of(stage: Stage, world: World) -> Circle:
+def circle_of(stage: Stage, world: World) -> WorldCircle:
     """Return Circle's service for the world's chains, whose contracts a stage has deployed."""
     by_domain = {known.cctp_domain(chain.id): chain for chain in world.chains}
-    return Circle(stage.harnesses[BASE].anvil.key(ATTESTER), by_domain, world)
+    return WorldCircle(stage.harnesses[BASE].anvil.key(ATTESTER), by_domain, world)

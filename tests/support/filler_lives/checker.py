@@ -146,7 +146,7 @@ class Checker:
             "exposure_usd": sum(one.amount for one in unfinished) + SMALL
             > limits.exposure_usd * USD,
             "spare": world.balance(other) < kept + SMALL,
-            "bridge transfer": is_stuck or (world.circle.is_down and bool(unfinished)),
+            "bridge transfer": is_stuck or bool(world.circle.outage and unfinished),
             "insufficient funds": lacks_gas,
             "deadline": is_probing,
         }

@@ -13,11 +13,11 @@ from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.editing import change_settings
 from policies.api import MarketView
 from tests.support.faults import clock
-from tests.support.filler_lives import circle
+from tests.support.faults.circle import Outage
 from tests.support.filler_lives.checker import GOAL_S, STEP_S, Checker, LifeOutcome
 from tests.support.filler_lives.plan import ORDERS_S, Fault, FaultKind, Plan
 from tests.support.filler_lives.transfers import transfers_of
-from tests.support.filler_lives.world import USD, SetUp, World
+from tests.support.filler_lives.world import ATTESTATION_S, USD, SetUp, World
 from tests.support.trader_lives.chains import FINAL_S
 
 SLOW_S = 1_500
@@ -131,13 +131,13 @@ class Life:
         self._checker.note(f"{fault.kind} ({fault.chain}) for {fault.lasts_s // 60} min")
         match fault.kind:
             case FaultKind.DEAD_BRIDGE:
-                world.circle.is_down = True
+                world.circle.set_outage(Outage.DEAD)
                 await trio.sleep(fault.lasts_s)
-                world.circle.is_down = False
+                world.circle.set_outage(None)
             case FaultKind.SLOW_BRIDGE:
                 world.circle.delay_s = SLOW_S
                 await trio.sleep(fault.lasts_s)
-                world.circle.delay_s = circle.USUAL_S
+                world.circle.delay_s = ATTESTATION_S
             case FaultKind.NO_GAS:
                 wei = world.gas_wei(fault.chain)
                 world.set_gas(fault.chain, 0)

@@ -5,15 +5,18 @@ The operator's part follows the manual: `keeper bridge add`, and the sections of
 
 # The member has no event to wait for.
 # ruff: noqa: ASYNC110
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
 import trio
 
 from keeper.bridges import known
+from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
 from keeper.common.abi import calldata, word
 from keeper.common.hashing import type_hash
 from keeper.common.units import ChainId
@@ -22,7 +25,7 @@ from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.records.intents import OPEN_TOPIC, OpenOrder, decode_order
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import launch
-from keeper.devnet.chains import AnvilSpec, run_anvil
+from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.editing import change_settings
 from keeper.settings.keys import address_of
@@ -30,8 +33,8 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
+from tests.support.faults.circle import Circle
 from tests.support.faults.transport import Connection
-from tests.support.filler_lives import circle
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.trader_lives import world as traders
 from tests.support.trader_lives.chains import FINAL_S, LazyChain, hex_of
@@ -47,13 +50,27 @@ SLOWER_POLLS_S = {
     "node.dashboard.overview.POLL_S": 60,
     "network.status.risk.REPORT_INTERVAL_S": 60,
     "network.duties.due_calls.sender.POLL_S": BLOCK_S,
-    "policy_runtime.control.POLL_S": BLOCK_S,
-    "policy_runtime.instance.POLL_S": BLOCK_S,
+    "node.policy_runtime.control.POLL_S": BLOCK_S,
+    "node.policy_runtime.instance.POLL_S": BLOCK_S,
     "guard.background.TICK_S": 60,
     "guard.service.RELOAD_S": 60,
 }
 """Loops that neither fill nor route. Each of their rounds costs CPU time."""
 FILLED_TOPIC = type_hash("Filled(bytes32,bytes32,address,bytes32)")
+ATTESTER = b"\x07" * 32
+ATTESTATION_S = 20
+"""Circle gives 8 to 20 s for a fast transfer."""
+
+
+def _burns(chain: LazyChain, age_s: float) -> list[Any]:
+    chain.catch_up()
+    last = max(0, bisect_right(chain.times, clock.now() - age_s) - 1)
+    query = {"fromBlock": "0x0", "toBlock": hex(last), "topics": ["0x" + MESSAGE_SENT_TOPIC.hex()]}
+    return list(chain.call("eth_getLogs", query))
+
+
+def _fail(cause: str) -> None:
+    raise AssertionError(cause)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +110,9 @@ class World(traders.World):
 
     def __init__(self, chains: dict[ChainId, LazyChain]) -> None:
         super().__init__(traders.Setting(CURRENT_VERSION, pool_usd=0), chains)
-        self.circle = circle.Circle(list(chains.values()))
+        burns = (partial(_burns, chain) for chain in chains.values())
+        self.circle, self.circle_port = Circle(ATTESTER, dict(enumerate(burns)), _fail), free_port()
+        self.circle.delay_s = ATTESTATION_S
         self._user, self._rival = chains[CHAINS[0]].call("eth_accounts")[2:4]
         self._opened: dict[int, str] = {}
         """The transaction of each order, by its number."""
@@ -215,7 +234,7 @@ class World(traders.World):
     async def _deploy_cctp(self) -> None:
         """Deploy the stand-in for Circle's contracts, which has one address on both chains."""
         for domain, chain in enumerate(self.chains.values()):
-            contract = creation("DevCctp", domain, self.tokens["USDC"], address_of(circle.KEY))
+            contract = creation("DevCctp", domain, self.tokens["USDC"], address_of(ATTESTER))
             sent = chain.send(None, contract.data)
             await trio.sleep(chain.block_s)
             receipt = chain.call("eth_getTransactionReceipt", sent)
@@ -236,7 +255,7 @@ class World(traders.World):
             for domain, chain in enumerate(CHAINS)
         }
         contracts = dict.fromkeys(("messenger", "transmitter"), hex_of(self.messenger))
-        service = f"http://127.0.0.1:{self.circle.port}"
+        service = f"http://127.0.0.1:{self.circle_port}"
         with patch.dict(known.table(), chains=chains, cctp=contracts):
             await keeper(f"bridge add --service {service} --home {self.member.home}")
 
@@ -253,7 +272,7 @@ async def _built(choices: SetUp) -> AsyncIterator[World]:
             anvil.rpc = type(anvil.rpc)(anvil.url)
         world, open_stream = World(chains), trio.open_tcp_stream
         answers = {chain.anvil.port: chain.answer for chain in chains.values()}
-        answers[world.circle.port] = world.circle.answer
+        answers[world.circle_port] = world.circle.answer
 
         async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:
             if port in answers:

@@ -29,7 +29,7 @@ from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.results import ChainFacts, read_all_events, read_chains, read_store
+from keeper.devnet.results import ChainFacts, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
     Options,
@@ -61,6 +61,7 @@ from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
+from tests.support.scenarios.events import read_all_events
 from tests.support.scenarios.flow_actors import GAS_LIMIT, FlowActors, Party
 from tests.support.scenarios.flows_report import (
     FlowScenarioRecord,

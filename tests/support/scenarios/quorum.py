@@ -12,11 +12,12 @@ import trio
 from keeper.common.units import ChainId, symbol
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.results import ChainFacts, executions, read_all_events
+from keeper.devnet.results import ChainFacts, executions
 from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, take_positions, until
 from keeper.devnet.scenarios.report import unhealthy
 from keeper.devnet.traders import HIGH_LEVERAGE_PPM, USD, TraderActions, make_trader
 from p2p.consensus.quorum import quorum
+from tests.support.scenarios.events import read_all_events
 
 DEPOSIT, LEVERAGE_PPM, SHOCK_PPM = 5_000 * USD, max(HIGH_LEVERAGE_PPM), -120_000
 """One trader's long position, and the price fall that makes it liquidatable."""

@@ -3,13 +3,10 @@
 import re
 import runpy
 from pathlib import Path
-from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from typer.testing import CliRunner
 
-from keeper.cli import main
 from keeper.cli.audit.snapshot.app import _with_unit
 from keeper.cli.common import passwords
 from keeper.cli.devnet import app as devnet
@@ -19,17 +16,14 @@ from keeper.guard.chain_names import chain_id
 from keeper.settings import keys
 from keeper.venues import deployments
 from p2p.frost.keyfile import TEST_KDF_COST
+from tests.support.commands import invoke
 
 RPC = "--rpc=base=http://127.0.0.1:1"
 OWNER = "0x" + "11" * 20
 
 
-def run(*arguments: object, **options: Any) -> Any:
-    return CliRunner().invoke(main.app, list(map(str, arguments)), **options)
-
-
 def refused(*arguments: object) -> str:
-    error = run(*arguments).exception
+    error = invoke(*arguments).exception
     assert isinstance(error, ConfigError)
     return str(error)
 
@@ -37,7 +31,7 @@ def refused(*arguments: object) -> str:
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
-    assert run("init", tmp_path / "home", "--standalone", "--quick-keys", RPC).exit_code == 0
+    assert invoke("init", tmp_path / "home", "--standalone", "--quick-keys", RPC).exit_code == 0
     return tmp_path / "home"
 
 
@@ -98,7 +92,7 @@ def test_without_a_terminal_the_password_is_piped_or_configured(
     monkeypatch.setattr(passwords, "_has_terminal", lambda: False)
     command = ("init", tmp_path / "home", "--standalone", "--quick-keys", RPC)
     assert refused(*command).endswith("set KEEPER_PASSWORD or give --password-file")
-    assert run(*command, input="piped\npiped\n").exit_code == 0
+    assert invoke(*command, input="piped\npiped\n").exit_code == 0
     assert len(keys.load(tmp_path / "home" / "keys", "piped").operator) == 32
 
 
@@ -119,7 +113,7 @@ def test_the_documented_script_changes_the_password(
 
 
 def test_the_help_describes_every_scenario() -> None:
-    text = " ".join(run("devnet", "up", "--help").stdout.split())
+    text = " ".join(invoke("devnet", "up", "--help").stdout.split())
     for name, scenario in devnet.SCENARIOS.items():
         assert f"{name}: {scenario.summary}" in text
     assert "did you mean guard?" in refused("devnet", "up", "--scenario", "gaurd")
@@ -129,12 +123,14 @@ def test_the_help_describes_every_scenario() -> None:
 def test_devnet_commands_take_the_directory_in_both_forms(tmp_path: Path, command: str) -> None:
     words = ("devnet", *command.split())
     assert refused(*words, "--dir", tmp_path) == refused(*words, tmp_path)
-    assert run(*words).exit_code == run(*words, tmp_path, "--dir", tmp_path / "b").exit_code == 2
+    assert (
+        invoke(*words).exit_code == invoke(*words, tmp_path, "--dir", tmp_path / "b").exit_code == 2
+    )
 
 
 @pytest.mark.parametrize("command", ["guard backtest", "policy backtest"])
 def test_a_backtest_needs_a_file_or_a_scenario(command: str) -> None:
-    done = run(*command.split())
+    done = invoke(*command.split())
     assert done.exit_code == 2
     assert "--scenario sample" in done.stderr
 

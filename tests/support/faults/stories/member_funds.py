@@ -14,7 +14,7 @@ from keeper.devnet.traders import USD
 from tests.support.contracts import E8
 from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event
-from tests.support.faults.circle import ATTESTATION_S, Circle
+from tests.support.faults.circle import ATTESTATION_S, WorldCircle
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.services import Service
 from tests.support.faults.stories.member import MARKET, Member, _hex, _until
@@ -65,7 +65,7 @@ class Routing(WithoutLiquidation):
             assert cluster.bridge is not None
         cluster.policies = {"routing": refill_policy(cluster.folder, TARGET)}
         await super().join(world, stack)
-        circle = Circle(cluster.bridge.key, dict(enumerate(world.chains)), world)
+        circle = WorldCircle(cluster.bridge.key, dict(enumerate(world.chains)), world)
         world.add_service(Service("circle", circle.answer), cluster.bridge.port)
 
     def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:

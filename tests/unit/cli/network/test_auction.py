@@ -21,6 +21,7 @@ from p2p.consensus.journal import Journal
 from p2p.consensus.wal import StoreLog
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.folder import RecordFolder
+from tests.support.commands import keeper
 from tests.support.models.clearing import ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 ALICE = trader(1)
@@ -69,14 +70,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def run(*arguments: str) -> str:
-    result = CliRunner().invoke(app, list(arguments))
-    assert result.exit_code == 0, result.output
-    return result.stdout
-
-
 def test_account_show_prints_legs_margin_and_certainty(home: Path) -> None:
-    out = run("trade", "account", "show", "0x" + ALICE.hex(), "--home", str(home), "--json")
+    out = keeper("trade", "account", "show", "0x" + ALICE.hex(), "--home", str(home), "--json")
     value = json.loads(out)
     assert value["certified"] is True
     assert value["healthy"] is False
@@ -91,16 +86,16 @@ def test_an_old_view_is_shown_with_a_warning(home, monkeypatch, age_s, stale):
     monkeypatch.setattr("time.time", lambda: now)
     account = ("trade", "account", "show", "0x" + ALICE.hex(), "--home", str(home))
     house = ("trade", "pool", "show", "--home", str(home))
-    for value in (json.loads(run(*account, "--json")), json.loads(run(*house, "--json"))[0]):
+    for value in (json.loads(keeper(*account, "--json")), json.loads(keeper(*house, "--json"))[0]):
         assert (value["age_s"], value["stale"]) == (age_s, stale)
     for command in (account, house):
-        assert ("90 s old: the network has halted" in run(*command)) is stale
-    assert ("unknown (no at that view)" in run(*account)) is stale
+        assert ("90 s old: the network has halted" in keeper(*command)) is stale
+    assert ("unknown (no at that view)" in keeper(*account)) is stale
 
 
 def test_account_by_owner_and_as_a_table(home: Path) -> None:
     owner = (1_001).to_bytes(20, "big").hex()
-    out = run("trade", "account", "show", owner, "--home", str(home))
+    out = keeper("trade", "account", "show", owner, "--home", str(home))
     assert "collateral" in out
     assert "$" in out
     assert not any(raw in out for raw in ("_ppm", "_uusd", "base units"))
@@ -108,9 +103,9 @@ def test_account_by_owner_and_as_a_table(home: Path) -> None:
 
 
 def test_account_trace_lists_decisions(home: Path) -> None:
-    out = run("trade", "account", "trace", ALICE.hex(), "--home", str(home), "--json")
+    out = keeper("trade", "account", "trace", ALICE.hex(), "--home", str(home), "--json")
     assert [row["kind"] for row in json.loads(out)] == ["Credit", "Award"]
-    assert "Credit" in run("trade", "account", "trace", ALICE.hex(), "--home", str(home))
+    assert "Credit" in keeper("trade", "account", "trace", ALICE.hex(), "--home", str(home))
 
 
 def test_a_recorded_auction_is_shown_by_the_id_that_policies_use(home: Path) -> None:
@@ -119,11 +114,11 @@ def test_a_recorded_auction_is_shown_by_the_id_that_policies_use(home: Path) -> 
     folder.append(AuctionRecord(b"\xaa" * 32, b"\xbb" * 32, 3, 0, (KEEPER,), 7 * USD, bids))
     folder.close()
     (shown,) = json.loads(
-        run("network", "auction", "show", "bbbbbb", "--home", str(home), "--json")
+        keeper("network", "auction", "show", "bbbbbb", "--home", str(home), "--json")
     )
     assert (shown["task"], shown["state"]) == ("0x" + "aa" * 32, "ended")
     assert [bid["price"] for bid in shown["bids"]] == [9 * USD, 7 * USD]
-    assert dollars(9 * USD) in run("network", "auction", "show", "aaaaaa", "--home", str(home))
+    assert dollars(9 * USD) in keeper("network", "auction", "show", "aaaaaa", "--home", str(home))
 
 
 def test_a_keeper_without_a_seat_is_told_who_can_explain_a_view(home: Path) -> None:
@@ -135,20 +130,20 @@ def test_a_keeper_without_a_seat_is_told_who_can_explain_a_view(home: Path) -> N
 
 
 def test_auction_list_and_show(home: Path) -> None:
-    value = json.loads(run("network", "auction", "list", "--home", str(home), "--json"))
+    value = json.loads(keeper("network", "auction", "list", "--home", str(home), "--json"))
     (award,) = value["awards"]
     assert award["ranks"] == ["0x" + KEEPER.hex()]
     assert award["last"] > award["open_at"]
-    text = run("network", "auction", "list", "--home", str(home))
+    text = keeper("network", "auction", "list", "--home", str(home))
     assert "Open tasks: none\nAwards\n" in text
     assert f" {dollars(award['price_uusd'])} " in text
     task = award["task"].removeprefix("0x")
     (shown,) = json.loads(
-        run("network", "auction", "show", task[:10], "--home", str(home), "--json")
+        keeper("network", "auction", "show", task[:10], "--home", str(home), "--json")
     )
     assert shown["state"] == "awarded"
     assert [row["kind"] for row in shown["decisions"]] == ["Award"]
-    assert "price_uusd" in run("network", "auction", "show", ALICE.hex(), "--home", str(home))
+    assert "price_uusd" in keeper("network", "auction", "show", ALICE.hex(), "--home", str(home))
 
 
 @pytest.mark.slow
@@ -184,11 +179,11 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
 
     monkeypatch.setattr(challenge, "_block_hash", block_hash)
     monkeypatch.setattr(challenge, "send", send)
-    value = json.loads(run("audit", "challenge", leaf, "--home", str(home), "--json"))
+    value = json.loads(keeper("audit", "challenge", leaf, "--home", str(home), "--json"))
     assert value["contradicted"] is not true
     assert sent == []
     (home / "key").write_text("11" * 32)
-    out = run("audit", "challenge", leaf, "--home", str(home), "--key", str(home / "key"))
+    out = keeper("audit", "challenge", leaf, "--home", str(home), "--key", str(home / "key"))
     assert "0xabc" in out
     ((chain, to, called),) = sent
     assert (chain, to) == (A, release.contract)
@@ -215,8 +210,8 @@ def test_unknown_names_are_errors_with_a_remedy(home: Path) -> None:
 
 def test_snapshot_show_prints_words_and_cents(home: Path) -> None:
     view = str(certified_state.load_state(home).view.header.view)
-    text = " ".join(run("audit", "snapshot", "show", view, "--home", str(home)).split())
-    value = json.loads(run("audit", "snapshot", "show", view, "--home", str(home), "--json"))
+    text = " ".join(keeper("audit", "snapshot", "show", view, "--home", str(home)).split())
+    value = json.loads(keeper("audit", "snapshot", "show", view, "--home", str(home), "--json"))
     assert " sealed no " in text
     assert f" equity {truncated_dollars(value['equity_uusd'])} " in text
     assert f" root of prices {value['price_root']} " in text

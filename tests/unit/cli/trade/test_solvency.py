@@ -1,6 +1,7 @@
 """`keeper trade solvency`, from a node's margins to a reader and an auditor."""
 
 import json
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -8,12 +9,12 @@ from typing import Any
 import pytest
 from eth_account import Account
 from eth_account.messages import encode_typed_data
-from typer.testing import CliRunner
 
 from keeper.cli.trade import solvency as standing
 from keeper.contracts import selector
 from keeper.flows.standing import margin_table
 from keeper.flows.standing.margin_table import json_parts
+from tests.support import commands
 from tests.support.models.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"
@@ -34,8 +35,7 @@ class HTTP:
     host, port = "127.0.0.1", 1
 
 
-def run(*arguments: object) -> Any:
-    return CliRunner().invoke(standing.app, [str(argument) for argument in arguments])
+run = partial(commands.invoke, app=standing.app)
 
 
 def ask(folder: Path, *more: object) -> Any:
