@@ -11,6 +11,7 @@ protection/      the watch on the trader's computer
 intents/         stored steps, and bridge transfers
 vault/           deposits, withdrawals and exits
 venue/           orders, credit and triggers
+notices.py       the sentences on a near liquidation, a past one and a debt
 history/, standby/   an account's past, and a borrower's standby orders
 account/         the statement
 connection/      endpoints, wallets and errors

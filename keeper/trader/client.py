@@ -8,6 +8,8 @@ import logging
 import os
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,13 +17,15 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.hex_input import read_bytes
+from keeper.common.text import printable
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS
 from keeper.contracts import artifact
 from keeper.settings import keys
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec
+from keeper.settings.waits import wait_text
 from keeper.snapshot.queries.objects import PoolStatus
 from keeper.trader.account import arguments, rates
 from keeper.trader.account.arguments import Amount, Chain, Duration
@@ -31,32 +35,35 @@ from keeper.trader.account.order_queue import fill_oldest
 from keeper.trader.account.past_values import PastValueStore
 from keeper.trader.account.state import MarginAccountState
 from keeper.trader.account.statement import read_statement
+from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.network_file import load_network, network_file
 from keeper.trader.connection.pending import pending_transactions
 from keeper.trader.connection.session import TIMEOUT_S, USDC, Connection, Wallet
-from keeper.trader.execution import IntentExecution
+from keeper.trader.connection.waits import waits_on
+from keeper.trader.execution import NOTHING_TO_CLOSE, IntentExecution
 from keeper.trader.history.fills import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.trader.history.profit import ProfitReader
-from keeper.trader.intents.intent import IntentStore, TraderIntent
+from keeper.trader.intents.intent import IntentStep, IntentStore, TraderIntent
 from keeper.trader.intents.order_refunds import escape_order
+from keeper.trader.intents.steps import TradeStep, WithdrawalStep, read_step
 from keeper.trader.intents.transfers.choice import KEEPERS, trust_class
 from keeper.trader.intents.transfers.lanes import BridgeSections, load_bridges
 from keeper.trader.intents.transfers.routing import RoutePreference
-from keeper.trader.intents.withdrawal_parts import unfinished_warnings
+from keeper.trader.intents.withdrawal_parts import single_withdrawal, unfinished_warnings
+from keeper.trader.notices import deposit_warning, liquidation_text
+from keeper.trader.plans.account import AccountPlanner
 from keeper.trader.plans.planner import Planner
-from keeper.trader.plans.preview import OrderPreview, preview_order, report_opening
+from keeper.trader.plans.preview import OrderPreview, opening_text, preview_order
 from keeper.trader.plans.triggers import plan_triggers
 from keeper.trader.protection.trigger_watchers import with_watchers
 from keeper.trader.protection.watch import Notification
 from keeper.trader.standby.borrower import Standby
 from keeper.trader.standing import standing
 from keeper.trader.vault import balances as vault
-from keeper.trader.vault.cash_out import withdraw_all
+from keeper.trader.vault.cash_out import require_known_debts, withdrawable
 from keeper.trader.vault.exit import AccountExit, Exits
-from keeper.trader.vault.withdrawal_payment import wait_for_payment
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import Credit, set_credit
-from keeper.trader.venue.orders import DirectOrder
 from keeper.trader.venue.price_exits import exits_for
 from keeper.trader.venue.price_limits import default_slippage_ppm
 from keeper.transactions.signing.signer import Signer
@@ -130,8 +137,7 @@ class Client:
         chains = [chain.id for chain in spec.chains]
         self._bridges = partial(load_bridges, bridges, network_file(network).parent, chains)
         self._store = IntentStore(folder / "intents")
-        self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
-        self._profit = ProfitReader(self._history, PastValueStore(folder / "events" / "past.json"))
+        self._connect(self.connection)
         self._check = check_margin
         self._notify = None if progress else partial(logging.getLogger(__name__).warning, "%s: %s")
 
@@ -174,14 +180,41 @@ class Client:
 
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
         """Return the newest trades and movements of tokens, and the totals of the profit."""
-        return self._profit.with_movements(self._history.read(limit), limit)
+        history = self._profit.with_movements(self._history.read(limit), limit)
+        state = None
+        if any(entry.kind == "liquidation" for entry in history.entries):
+            with suppress(FlowkeeperError):
+                state = self._profit.recent_statement().state
+        return replace(history, liquidation=liquidation_text(history.entries, state))
 
-    def deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> str:
-        """Deposit tokens from the wallet, and return the transaction's hash."""
+    def through(self, connection: Connection) -> "Client":
+        """Return a client of the same account that reads through another connection."""
+        other = copy(self)
+        other._connect(connection)
+        return other
+
+    def _connect(self, connection: Connection) -> None:
+        events = self.state_dir / "events"
+        self.connection = connection
+        self._history = HistoryReader(AccountLogs(connection, events))
+        self._profit = ProfitReader(self._history, PastValueStore(events / "past.json"))
+
+    def deposit(
+        self, amount: Amount, token: str = USDC, *, chain: Chain, preview: bool = False
+    ) -> str:
+        """Deposit tokens from the wallet, and return the transaction's hash.
+
+        With `preview`, it reports to `progress` what a debt takes of them, and when they are final.
+        """
         spec = self.connection.chain(chain)
         asset = self.connection.token(spec, token)
         units = arguments.token_units(amount, asset)
         vault.check_depositor(self.connection, spec)
+        if preview:
+            if warning := deposit_warning(self.connection, asset, units):
+                self.connection.progress(f"warning: {warning}")
+            final_s = waits_on(self.connection, spec.id).final_s
+            self.connection.progress(f"the deposit is final in {wait_text(final_s)}")
         return vault.deposit(self.connection, spec, asset, units)
 
     def credit(self, amount: Amount, *, chain: Chain | None = None) -> Credit:
@@ -228,12 +261,11 @@ class Client:
         """Return an order's expected price, costs, wait and liquidation price. Nothing is sent."""
         listed, units = self._order_terms(market, size, chain, short, close)
         prices = arguments.trigger_prices(stop, take)
-        order = DirectOrder(self.connection, listed, units, close, prices, force)
-        if worst is not None or prices.sets_any:
-            order.check_price(_limit(listed, units, worst, close=close))
-        statement = read_statement(self.connection)
-        preview = preview_order(self.connection, listed, units, close=close, statement=statement)
-        return replace(preview, trigger_notes=tuple(order.review(statement).lines()))
+        limit = 0 if worst is None else _limit(listed, units, worst, close=close)
+        planner = Planner(self.connection, check=True)
+        review = planner.add_order(listed, units, limit, close=close, triggers=prices, force=force)
+        preview = preview_order(self.connection, planner.statement, listed, units, close=close)
+        return replace(preview, trigger_notes=tuple(review.lines()))
 
     def _order_terms(
         self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
@@ -270,13 +302,28 @@ class Client:
         listed, units = self._order_terms(market, size, chain, short, close)
         limit = _limit(listed, units, worst, close=close)
         prices = arguments.trigger_prices(stop, take)
-        order = DirectOrder(self.connection, listed, units, close, prices, force)
-        if self._check:
-            order.check_price(limit)
-        statement = None
+        planner, report = self.planner(), self.connection.progress
+        planner.add_order(listed, units, limit, close=close, triggers=prices, force=force)
         if preview and not close:
-            statement = report_opening(self.connection, listed, units, check=self._check)
-        return order.send(limit, check=self._check, wait=wait, statement=statement)
+            read = (lambda: planner.statement) if self._check else None
+            report(printable(opening_text(self.connection, listed, units, read)))
+        for note in dict.fromkeys(planner.notes):
+            report(f"warning: {note}" if note in planner.cautions else note)
+        steps = self._run_once(planner.steps, TradeStep, wait=wait)
+        if not (trades := [step.progress.request for step in steps if step.progress.request]):
+            error = refusal("perps: the position changed", listed.chain.id)
+            error.what = f"the order was not sent: {NOTHING_TO_CLOSE}"
+            raise error
+        return replace(trades[-1], size=sum(trade.size for trade in trades))
+
+    def _run_once[S](self, records: list[IntentStep], kind: type[S], *, wait: bool) -> list[S]:
+        """Run steps as an intent that is not stored, and return them with their progress."""
+        intent = TraderIntent("", "", records, index=self.connection.index)
+        replace(self._execution(intent), store=None).run(wait=wait)
+        if intent.state == "completed":
+            is_warning = intent.condition == "unprotected"
+            self.connection.progress(f"warning: {intent.detail}" if is_warning else intent.detail)
+        return [step for step in map(read_step, records) if isinstance(step, kind)]
 
     def fill(self, *, chain: Chain | None = None) -> str:
         """Fill the account's oldest pending order, and return the transaction's hash."""
@@ -292,15 +339,19 @@ class Client:
         spec = self.connection.chain(chain)
         asset = self.connection.token(spec, token)
         receiver = arguments.address(to or self.address)
-        if arguments.decimal_text(amount).strip().lower() == "all":
-            return withdraw_all(
-                self.connection, spec, asset, receiver, check=self._check, wait=wait
-            )
-        units = arguments.token_units(amount, asset)
-        request = vault.request_withdrawal(
-            self.connection, spec, asset, units, receiver, check=self._check
-        )
-        return wait_for_payment(self.connection, request) if wait else request
+        if is_all := arguments.decimal_text(amount).strip().lower() == "all":
+            statement = read_statement(self.connection)
+            if not wait:
+                require_known_debts(statement)
+            units, note = withdrawable(statement, spec.id, asset)
+            if note:
+                self.connection.progress(note)
+        else:
+            units = arguments.token_units(amount, asset)
+        planned = single_withdrawal(spec, asset, units, receiver, is_all=is_all)
+        (step,) = self._run_once([planned], WithdrawalStep, wait=wait)
+        assert step.progress.request is not None
+        return step.progress.request
 
     def cancel_withdrawal(self, token: str = USDC, *, chain: Chain) -> str:
         """Cancel a withdrawal that has not been paid, and return the transaction's hash."""
@@ -347,6 +398,13 @@ class Client:
         preference = RoutePreference(via.strip().lower(), trust_class(trust), self._bridges)
         return Planner(self.connection, self._check, api=self.api, preference=preference)
 
+    def plan_deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> TraderIntent:
+        """Plan a deposit from the wallet. The plan warns if a debt takes a part of it."""
+        spec = self.connection.chain(chain)
+        asset = self.connection.token(spec, token)
+        planner = AccountPlanner(self.connection, self._check)
+        return planner.deposit(spec, asset, arguments.token_units(amount, asset))
+
     def plan_delivery(
         self,
         amount: Amount,
@@ -390,7 +448,8 @@ class Client:
     ) -> TraderIntent:
         """Plan to withdraw an amount to a chain, wherever the collateral is deposited.
 
-        "all" is the balance of that chain's vault. A large amount is requested in parts.
+        "all" is what can leave that chain's vault, and "max" the most that can arrive from all
+        vaults. "25%" is a part of that most. A large amount is requested in parts.
         `within`, `fee`, `via` and `trust` apply to each transfer of the plan, as for a delivery.
         """
         plan = self.planner(via, trust).withdraw(

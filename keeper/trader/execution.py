@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from itertools import zip_longest
 from pathlib import Path
 
 from eth_utils.address import to_checksum_address
@@ -52,7 +53,12 @@ from keeper.trader.intents.transfers import bridging
 from keeper.trader.intents.transfers.lanes import NamedBridge
 from keeper.trader.intents.transfers.payment import StepPayment
 from keeper.trader.intents.unwinding import unwind
-from keeper.trader.intents.withdrawal_parts import PartRequests, progress_text
+from keeper.trader.intents.withdrawal_parts import (
+    PartRequests,
+    is_all_requested,
+    progress_text,
+    whereabouts_text,
+)
 from keeper.trader.protection import watch as protection
 from keeper.trader.vault import balances as vault
 from keeper.trader.vault import settler
@@ -62,16 +68,19 @@ from keeper.trader.venue.credit import release_after_close
 from keeper.trader.venue.holdings import FLOW_OPENS, flow_warnings, holding_text
 from keeper.trader.venue.order_outcomes import follow_order
 
+NOTHING_TO_CLOSE = "the earlier orders left nothing to close"
+
 
 @dataclass
 class IntentExecution:
     """Runs one intent until it reaches a final state. The caller holds the intent's lock.
 
     With `check`, a step that the margin estimate does not cover is refused before it is sent.
+    Without a `store`, nobody can resume the intent, so a refused step raises its error.
     """
 
     connection: Connection
-    store: IntentStore
+    store: IntentStore | None
     intent: TraderIntent
     check: bool
     state_dir: Path
@@ -93,7 +102,8 @@ class IntentExecution:
         self.intent.state = state
         self.intent.detail = detail
         self.intent.condition = condition
-        self.store.save(self.intent)
+        if self.store:
+            self.store.save(self.intent)
 
     def run(self, *, wait: bool) -> None:
         """Run the remaining steps. Without `wait`, a last request to others is only sent."""
@@ -126,7 +136,7 @@ class IntentExecution:
                 if step.record.state in ("planned", "sent"):
                     self._run_step(step, wait=wait or step is not self._steps[-1])
             except (RefusedError, ConfigError) as error:
-                if isinstance(error, ConfigError) and _may_be_sent(step):
+                if not self.store or (isinstance(error, ConfigError) and _may_be_sent(step)):
                     raise
                 self._fail(step, error)
                 return
@@ -150,6 +160,8 @@ class IntentExecution:
                 pool_steps.observe(self.connection, step)
             elif isinstance(step, WithdrawalStep) and state == "sent":
                 self._parts(step).observe()
+            elif isinstance(step, TradeStep) and state == "sent" and step.progress.request:
+                self._observe_trade(step)
         self._conclude()
 
     def discard(self) -> None:
@@ -161,7 +173,16 @@ class IntentExecution:
             is_sent = isinstance(step, DeliveryStep | TransferStep) and step.record.state == "sent"
             if is_sent or (isinstance(step, TransferStep) and self._payment(step).may_be_sent()):
                 raise RefusedError("its tokens may be between chains", remedy="resume it")
-        self._save("failed", "discarded; what was sent stays in effect", "discarded")
+        places = [
+            whereabouts_text(self.connection, step)
+            for step, later in zip_longest(self._steps, self._steps[1:])
+            if isinstance(step, WithdrawalStep)
+            and not (
+                isinstance(later, DeliveryStep | TransferStep) and later.record.state == "done"
+            )
+        ]
+        detail = "; ".join(places) or "what was sent stays in effect"
+        self._save("failed", f"discarded; {detail}", "discarded")
 
     def _fail(self, step: Step, error: RefusedError | ConfigError) -> None:
         self._unsent.close()
@@ -215,6 +236,9 @@ class IntentExecution:
                 self._parts(step).run(wait=wait)
                 return
             case TradeStep():
+                if not (wait or self.store):
+                    self._send_only(step)
+                    return
                 self._trade(step)
             case UnwindStep():
                 unwind(self.connection, step, partial(self._save, "running"))
@@ -281,7 +305,7 @@ class IntentExecution:
             )
             self._sent(step)
 
-    def _place(self, step: TradeStep) -> perps.Trade:
+    def _place(self, step: TradeStep, *, renew: bool = True) -> perps.Trade:
         """Send a step's order, unless an interrupted attempt has done so."""
         connection = self.connection
         terms = step.terms
@@ -301,6 +325,7 @@ class IntentExecution:
                 close=terms.close,
                 worst_e8=worst_e8,
                 check=self.check,
+                renew=renew,
                 triggers=triggers,
                 keeps_triggers=bool(terms.keeps_triggers),
                 limit_at=None if terms.slippage_ppm is None else partial(self._new_limit, step),
@@ -355,10 +380,32 @@ class IntentExecution:
                 texts += flow_warnings(read_statement(connection).state.pending)
         return "; ".join(filter(None, texts))
 
+    def _is_empty(self, step: TradeStep) -> bool:
+        """Wait for the orders ahead of a close, and return whether they have left nothing."""
+        return self._is_behind_orders(step) and not self._size_left(step)
+
+    def _send_only(self, step: TradeStep) -> None:
+        if not self._is_empty(step):
+            self._place(step, renew=False)
+
+    def _observe_trade(self, step: TradeStep) -> None:
+        """End a step whose order was filled or cancelled while no command followed it."""
+        assert step.progress.request is not None
+        try:
+            trade = perps.filled(self.connection, step.progress.request)
+        except RefusedError as error:
+            step.record.state = "failed"
+            step.progress.reason = error.reason
+            step.progress.outcome = str(error)
+            return
+        if trade:
+            step.record.state = "done"
+            step.progress.request = trade
+            step.progress.outcome = _fill_text(trade)
+
     def _trade(self, step: TradeStep) -> None:
         chain = self.connection.chain(step.record.chain)
-        is_empty = self._is_behind_orders(step) and not self._size_left(step)
-        texts = ["the earlier orders left nothing to close"] if is_empty else self._fill(step)
+        texts = [NOTHING_TO_CLOSE] if self._is_empty(step) else self._fill(step)
         later = self._steps[self._steps.index(step) + 1 :]
         if not any(other.record.chain == chain.id for other in later):
             texts.append(self._holding(step))
@@ -369,7 +416,7 @@ class IntentExecution:
 
     def _refuse_reopening(self, step: TradeStep) -> None:
         """Fail a full close whose plan did not know of an opening that is still to come."""
-        if self._openings_ahead(step):
+        if self.store and self._openings_ahead(step):
             connection, chain = self.connection, self.connection.chain(step.record.chain)
             market = perps.read_market(connection, chain, step.terms.market)
             if not read_position(connection, market).filled:
@@ -392,10 +439,9 @@ class IntentExecution:
             keeps_triggers=bool(terms.keeps_triggers),
         )
         progress.request = trade
-        price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
         if warning:
             self.intent.condition = "unprotected"
-        return [f"traded on chain {trade.chain}{price}", warning]
+        return [_fill_text(trade), warning]
 
     def _order(self, step: DeliveryStep, *, wait: bool) -> None:
         connection = self.connection
@@ -468,6 +514,11 @@ class IntentExecution:
         return status.state
 
 
+def _fill_text(trade: perps.Trade) -> str:
+    price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
+    return f"traded on chain {trade.chain}{price}"
+
+
 def _may_be_sent(step: Step) -> bool:
     is_paying = isinstance(step, TransferStep | BridgedDepositStep) and bool(step.progress.call)
     return is_paying or step.record.state == "sent"
@@ -479,6 +530,10 @@ def _awaited(step: Step) -> str:
         return ""
     if isinstance(step, DeliveryStep):
         return f"the order is {step.progress.state or 'open'}"
+    if isinstance(step, TradeStep):
+        return "the order is sent and cannot be withdrawn, so it waits for its fill"
+    if isinstance(step, WithdrawalStep) and is_all_requested(step):
+        return "the request is sent, and keepers pay it without this program"
     if isinstance(step, PoolStep):
         return step.progress.delay or "the request is sent"
     if isinstance(step, TransferStep) and step.progress.max_claim_uusd is None:

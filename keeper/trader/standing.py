@@ -32,6 +32,7 @@ from keeper.trader.account.state import (
     UnpaidWithdrawal,
 )
 from keeper.trader.account.statement import Missing, Statement
+from keeper.trader.account.stopped_markets import stopped_text
 from keeper.trader.account.triggers import trigger_text
 from keeper.trader.account.unpaid_gains import small_gain_text
 from keeper.trader.connection.reader import find_token
@@ -39,6 +40,7 @@ from keeper.trader.connection.session import Connection, hex_of
 from keeper.trader.connection.waits import final_in_s, waits_on
 from keeper.trader.history.fills import DEFAULT_ENTRIES, HistoryReader
 from keeper.trader.history.triggers import TriggerEvents
+from keeper.trader.notices import danger_warning, debt_warning
 from keeper.trader.vault.balances import amount_text
 from keeper.trader.vault.unpaid_withdrawals import unpaid_withdrawals
 from keeper.trader.venue.feed_checks import doubt_text, wind_down_text
@@ -89,9 +91,15 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
             events.extend(_in_flight(history, chain, statement) if chain.vault else ())
         except FlowkeeperError as error:
             unknown.append(str(error))
-    return replace(
+    stopped = (
+        stopped_text(connection, connection.chain(held.chain), held.market)
+        for held in state.positions
+    )
+    delayed = (str(one) for one in withdrawals if one.is_delayed)
+    state = replace(
         state,
-        warnings=(*state.warnings, *(str(one) for one in withdrawals if one.is_delayed)),
+        warnings=(*state.warnings, *filter(None, stopped), *delayed),
+        free_collateral_uusd=statement.releasable_uusd,
         withdrawals=tuple(withdrawals),
         balances=tuple(_with_withdrawable(statement, balance) for balance in state.balances),
         coins=tuple(_with_withdrawable(statement, row) for row in _coins(connection, statement)),
@@ -100,6 +108,8 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
         in_flight=tuple(sorted(events, key=lambda event: event.final_in_s)),
         in_flight_unknown="; ".join(unknown),
     )
+    urgent = debt_warning(statement), danger_warning(statement, state)
+    return replace(state, warnings=(*filter(None, urgent), *state.warnings))
 
 
 def _with_withdrawable(statement: Statement, balance: Balance) -> Balance:
@@ -143,8 +153,11 @@ def _in_flight(
 ) -> Iterator[UnfinalEvent]:
     """Yield a chain's events above its final block, and then raise if some blocks are unread."""
     connection = history.logs.connection
+    logs, cut = statement.events.get(chain.id), statement.sealed.cut.get(chain.id, 0)
+    if logs and not logs.since(cut + 1) and (logs.unread or 0) <= cut:
+        return  # the cut is final
     final, waits = connection.final_head(chain.id), waits_on(connection, chain.id)
-    logs = statement.events.get(chain.id) or history.logs.read(chain, final.number + 1)
+    logs = logs or history.logs.read(chain, final.number + 1)
     recent = logs.since(final.number + 1)
     rows: list[tuple[int, str, str, str]] = [
         (log.block.number, kind, text, hex_of(log.transaction))

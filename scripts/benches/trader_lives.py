@@ -54,6 +54,8 @@ def main() -> bool:
     figure("trader_lives_cpu", sum(life.cpu_s for life in lives) / len(lives), "s per life")
     figure("trader_lives_requests", sum(life.requests for life in lives), "requests")
     figure("trader_lives_trigger_fills", sum(life.trigger_fills for life in lives), "fills")
+    figure("trader_lives_offers", sum(life.offers for life in lives), "amounts sent back")
+    figure("trader_lives_fees", sum(life.fees for life in lives), "fees compared")
     error = max(life.health_error for life in lives)
     goals = (
         at_least("trader_lives_healths", sum(life.healths for life in lives), "comparisons", 1),

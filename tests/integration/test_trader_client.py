@@ -105,7 +105,7 @@ def test_refusals_name_their_cause_and_send_nothing(net):
     client.deposit(100, chain=HUB)
     sent = [client.web3(chain).eth.get_transaction_count(client.address) for chain in (HUB, VENUE)]
     for action, text in (
-        (lambda: client.deposit(20_000, chain=HUB), "the wallet holds 9,900 USDC, not 20,000"),
+        (lambda: client.deposit(20_000, chain=HUB), "the wallet holds 9,900.00 USDC, not 20,000"),
         (lambda: client.credit(500), r"needs about \$[0-9.,]+ more collateral"),
         (lambda: client.order("eth-usd", 1), "liquidity pool is empty.*keeper trade pool lend"),
         (lambda: client.order("ETH-USD", 1, close=True), "position is smaller"),

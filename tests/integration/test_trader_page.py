@@ -21,7 +21,7 @@ from keeper.devnet.chains import free_port
 from keeper.trader import Client, IntentStep, OutcomeUnknownError, RefusedError, TraderIntent
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.intent import IntentStore
-from keeper.trader.page import forms, jobs, prices
+from keeper.trader.page import forms, jobs, liveness, prices
 from keeper.trader.page.exit_plan import exit_notices
 from keeper.trader.plans.account import AccountPlanner
 from keeper.web import wallet_queue
@@ -57,7 +57,8 @@ def folder(anvil_binary, tmp_path_factory):
 @pytest.fixture
 def client(folder, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr("keeper.trader.page.sections.MAX_HEAD_AGE_S", 10**6)  # no empty blocks
+    for limit in ("MAX_HEAD_AGE_S", "MISSED_BLOCKS"):  # these chains make no empty blocks
+        monkeypatch.setattr(liveness, limit, 10**6)
     client = Client(folder, KEY)
     with reverting(client):
         yield client
@@ -163,7 +164,8 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.click("#trade [value='25%']")
         user.complete("Close 0.5 ETH-USD")
         rows = csv.DictReader(page_request(tab, "export", {})["csv"].splitlines())
-        assert {float(row["size"]): float(row["fee_usd"]) for row in rows} == {-0.5: 0.85, 2: 3.1}
+        cells = {row["kind"]: float(row["fee_usd"] or row["wallet_change"]) for row in rows}
+        assert cells == {"close": 0.85, "open": 3.1, "deposit": -5_000}
         browser.wait("return document.querySelector('#history').textContent.includes('.00quoted')")
         user.fill("withdraw", amount="100,5")
         user.complete("Withdraw 100.5 USDC")
@@ -271,7 +273,7 @@ def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(
     folder, client, browser, monkeypatch
 ):
     monkeypatch.setattr("keeper.trader.account.newest.symbol_text", lambda _: MARKUP)
-    monkeypatch.setattr("keeper.trader.page.sections.MAX_HEAD_AGE_S", -(10**6))
+    monkeypatch.setattr(liveness, "MAX_HEAD_AGE_S", -(10**6))
     client.deposit(5, chain=HUB)
     step = IntentStep("lend", VENUE, MARKUP, {"amount": "1"})
     IntentStore(client.state_dir / "intents").save(intent := TraderIntent("lend", MARKUP, [step]))
@@ -306,7 +308,7 @@ def test_an_expired_stop_a_failed_order_and_a_liquidation_warn_until_dismissed(
     with store.lock(asleep.id), serving(client) as url:
         (user := PageUser(browser)).open(url)
         user.sees("#warnings", "A price limit was missed: close the")
-        for text in ("Keepers liquidated ETH-USD", "Expired: close the", "Failed: close 2"):
+        for text in ("Keepers liquidated 2 ETH-USD", "Expired: close the", "Failed: close 2"):
             user.sees("#warnings", text)
         user.click("#warnings button")
         user.open(url)
@@ -433,7 +435,7 @@ def test_a_form_is_refused_with_its_cause(client, keeper):
     with serving(client) as address:
         url = entered(address)
         for form, cause in (
-            (DEPOSIT | {"amount": "20000"}, "holds 10,000 USDC"),
+            (DEPOSIT | {"amount": "20000"}, "holds 10,000.00 USDC"),
             (DEPOSIT | {"amount": "101%"}, "above 100%"),
             (DEPOSIT | {"data": "0x"}, "unknown field `data`"),
             (DEPOSIT | {"form": "withdraw", "to": OWNER}, "unknown field `to`"),
@@ -441,7 +443,7 @@ def test_a_form_is_refused_with_its_cause(client, keeper):
             (ORDER | {"size": "2x"}, "deposit first"),
             (ORDER | {"size": "50%", "side": "close"}, "no position"),
             (pool | {"amount": "5000"}, "$0.00 of free dollars"),
-            (pool | {"amount": "50", "side": "leave"}, "such as 50%"),
+            (pool | {"amount": "50", "side": "leave"}, "no share of this pool"),
             ({"form": "protect", "health": "1.5"}, "Allow deposits"),
         ):
             assert cause in page_request(url, "preview", form)["error"]

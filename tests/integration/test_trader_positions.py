@@ -87,14 +87,14 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
     trade = client.order("ETH-USD", 2, chain=VENUE)
     assert (trade.state, trade.size, trade.price_e8) == ("filled", 2 * ETH, 3_000 * ETH)
     assert keeper.credits == [(VENUE, 423_100_000)]  # 5 % + 0.05 % + 2 % of $6,000, and $0.10
-    with pytest.raises(RefusedError, match="open positions need about"):
+    with pytest.raises(RefusedError, match=r"open positions need some .* at most 1,3\d\d\."):
         client.withdraw(1_900, chain=HUB)
     with pytest.raises(RefusedError, match="more collateral"):
         client.order("ETH-USD", 20, chain=VENUE)
     with pytest.raises(RefusedError, match=r"accept \$2,985.00, which is 0.50 % below"):
         client.order("ETH-USD", 1, chain=VENUE, close=True, worst=3_100)
     client.order("ETH-USD", 2, chain=VENUE, close=True)
-    with pytest.raises(RefusedError, match="unsettled losses and fees need about"):
+    with pytest.raises(RefusedError, match=r"unsettled losses and fees need .* at most 1,99"):
         client.withdraw(2_000, chain=HUB)
     paid = client.withdraw("all", chain=HUB)
     assert 1_991 * USD < paid.amount < 1_995 * USD  # the last fees and 0.1 % stay

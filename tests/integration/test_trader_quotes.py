@@ -97,7 +97,7 @@ def test_a_preview_without_usable_exchange_prices_has_the_feeds_price_and_wait(a
     ):
         answers["first"] = answer
         preview = asking.preview("ETH-USD", 2, chain=VENUE)
-        assert (preview.price_source, preview.expected_price_e8) == ("feed", 3_000 * ETH)
+        assert (preview.price_source, preview.expected_price_e8) == ("feed", None)
         assert (preview.wait_s, preview.spread_uusd) == (FEED_QUOTE_S, 30 * USD)
         assert cause in preview.price_note if cause else not preview.price_note
     for answer, cause in (
@@ -108,6 +108,7 @@ def test_a_preview_without_usable_exchange_prices_has_the_feeds_price_and_wait(a
         preview = asking.preview("ETH-USD", 2, chain=VENUE)
         assert ("NO QUOTE NOW" in str(preview), cause in str(preview)) == (True, True)
         assert preview.wait_s > QUOTE_S
+        assert (preview.expected_price_e8, "its price is unknown" in str(preview)) == (None, True)
 
 
 @pytest.mark.parametrize("is_stored", [False, True])

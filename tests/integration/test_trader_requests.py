@@ -123,14 +123,14 @@ def test_a_withdrawal_is_refused_if_a_pending_loan_leaves_too_little_for_it(net)
     withdrawal = {"form": "withdraw", "chain": str(HUB), "token": "USDC", "amount": amount}
     plan(client, withdrawal)
     client.execute(plan(client, LOAN | {"amount": str(int(amount) * 4 // 5)})[0])
-    with pytest.raises(RefusedError, match="after a pending loan or withdrawal"):
+    with pytest.raises(RefusedError, match="and a pending loan or withdrawal need"):
         plan(client, withdrawal)
 
 
 def test_the_largest_order_is_served_and_is_reversed_in_one_intent(net):
     client, _ = net
     intent, order = plan(client, ORDER | {"size": "max"})
-    with pytest.raises(RefusedError, match=f"more collateral.*or order {order.size / ETH}"):
+    with pytest.raises(RefusedError, match=f"more collateral.*or order at most {order.size / ETH}"):
         plan(client, ORDER | {"size": f"${order.notional_uusd * 1.3 / USD:.2f}"})
     assert (client.execute(intent).state, sizes(client)) == ("completed", {VENUE: order.size})
     reversal, after = plan(client, ORDER | {"side": "reverse", "size": "100%"})

@@ -8,7 +8,7 @@ from keeper.common.amounts import parse_units, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
-from keeper.common.units import PRICE_DECIMALS, symbol_text
+from keeper.common.units import PPM, PRICE_DECIMALS, symbol_text
 from keeper.settings import keys
 from keeper.settings.network import Token
 from keeper.trader.account.triggers import TriggerPrices
@@ -50,6 +50,14 @@ def units(amount: Amount, decimals: int, option: str, *, allow_zero: bool = Fals
     text = decimal_text(amount).strip()
     is_zero = text and not text.strip("0.")
     return 0 if allow_zero and is_zero else parse_units(text, decimals, option)
+
+
+def percent_ppm(text: str, option: str) -> int:
+    """Return a percentage of at most 100, with or without its sign."""
+    part = parse_units(text.strip().removesuffix("%"), 4, option)
+    if part > PPM:
+        raise ConfigError(f"{text.strip()} is above 100%", where=option)
+    return part
 
 
 def trigger_prices(stop: Amount | None, take: Amount | None) -> TriggerPrices:

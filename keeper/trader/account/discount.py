@@ -44,6 +44,11 @@ def discount_on(statement: Statement, owed_uusd: int) -> int:
     return total
 
 
+def paying_value(statement: Statement) -> int:
+    """Return the µUSD of debt that all balances can pay."""
+    return sum(one.value_uusd * (PPM - one.discount_ppm) // PPM for one in _sources(statement))
+
+
 def payment_text(statement: Statement) -> str:
     """Return how the account pays a loss, or no text if it holds only dollars."""
     sources = _sources(statement)

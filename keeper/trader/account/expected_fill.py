@@ -16,7 +16,7 @@ from keeper.trader.account.markets import Market
 from keeper.trader.connection.session import Connection
 from keeper.trader.connection.waits import fill_s
 
-PriceSource = Literal["exchanges", "feed"]
+PriceSource = Literal["exchanges", "feed", "none"]
 ROUND_S = 60
 """The wait for a feed's next round in a moving market. A quiet feed can take its heartbeat."""
 
@@ -26,13 +26,13 @@ class ExpectedFill:
     """The fill of an order that is placed now.
 
     Args:
-        source: where its price comes from.
-        price_e8: its price, with the impact.
+        source: where its price comes from, or "none" while keepers give no quote.
+        price_e8: the exchanges' price with the impact. Otherwise the price is not known yet, and
+            this is the feed's present one, which serves only for estimates.
         wait_s: the time from its block to its fill.
         impact_uusd: what the impact costs.
         spread_uusd: what it costs in addition if the feed publishes no new price in time.
         note: why it may get no quote, or why no keeper has said so; or no text.
-        is_unquoted: keepers give no quote now, so that its price is unknown.
     """
 
     source: PriceSource
@@ -41,7 +41,6 @@ class ExpectedFill:
     impact_uusd: int = 0
     spread_uusd: int = 0
     note: str = ""
-    is_unquoted: bool = False
 
 
 def expected_fill(connection: Connection, market: Market, change: int) -> ExpectedFill:
@@ -59,7 +58,7 @@ def expected_fill(connection: Connection, market: Market, change: int) -> Expect
             f" feed's first round after {QUOTE_S} s, and gets the worst price until then,"
             " which can be far from the feed's present one"
         )
-        return ExpectedFill("feed", market.price_e8, wait_s, note=note, is_unquoted=True)
+        return ExpectedFill("none", market.price_e8, wait_s, note=note)
     spread_uusd = ppm_ceil(market.notional(change), market.threshold_ppm)
     return ExpectedFill("feed", market.price_e8, wait_s, spread_uusd=spread_uusd, note=note)
 

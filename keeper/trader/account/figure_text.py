@@ -1,11 +1,22 @@
 """Format an account's figures, rounded against the account as on the trader's page."""
 
-from keeper.common.amounts import dollars
+from keeper.common.amounts import dollars, format_units, may_have_thousands_point
 
 
 def dollars_down(uusd: int) -> str:
-    """Return equity or free collateral as dollars and cents, rounded down."""
+    """Return dollars and cents, rounded down. An offer of dollars is printed in this way."""
     return dollars(uusd - uusd % 10_000)
+
+
+def offer_text(units: int, decimals: int) -> str:
+    """Return an amount that a trader can type again, exactly.
+
+    The page refuses `6.247` and `6,247`, whose meaning depends on the country. They get zeros.
+    """
+    text = format_units(units, decimals)
+    if not may_have_thousands_point(text.replace(",", ".")):
+        return text
+    return f"{text}0" if "." in text else f"{text}.00"
 
 
 def health_text(ppm: int) -> str:

@@ -144,10 +144,16 @@ def read_final(connection: Connection, newest: Newest) -> SealedState:
         place = chain.id, chain.contract("Perps") or b""
         now = _ChainState(held, newest.realised.get(chain.id, 0), newest.credits.get(place, 0))
         try:
-            head = connection.final_head(chain.id)
-            block = cut[chain.id] = head.number
             key = connection.account, chain.id
             before, read_at, final = readings.get(key, (None, -1, now))
+            read_head = partial(connection.final_head, chain.id)
+            is_at_rest = before == now == final
+            head = (
+                connection.seldom(("final", chain.id, now), read_head)
+                if is_at_rest
+                else read_head()
+            )
+            block = cut[chain.id] = head.number
             # Nothing is read again until the account or, while it lags, the final block changes.
             if before != now or (final != now and read_at != block):
                 final = _final_state(

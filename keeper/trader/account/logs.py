@@ -8,7 +8,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 
 import msgspec
@@ -66,6 +66,8 @@ class AccountLogs:
     def __init__(self, connection: Connection, folder: Path | None = None) -> None:
         self.connection, self._folder = connection, folder
         self._caches: dict[ChainId, _ChainCache] = {}
+        self._newest: dict[ChainId, tuple[Head, _ChainCache]] = {}
+        """The last reading of each chain, with the newest blocks."""
         self._lock = threading.Lock()
 
     @cached_property
@@ -83,7 +85,10 @@ class AccountLogs:
     def read(self, chain: ChainSpec, first: int | None = None) -> ChainLogs:
         """Read back to block `first`, or else to the account's first order."""
         with self._lock:
-            cache, head = self._load(chain.id), self.connection.head(chain.id)
+            head = self.connection.head(chain.id)
+            last_head, cache = self._newest.get(chain.id, (None, None))
+            if cache is None or last_head is not head:  # only a display's readers share a head
+                cache = self._load(chain.id)
             ranges, logs = list(cache.ranges), list(cache.logs)
             query = self._query(chain)
 
@@ -109,7 +114,9 @@ class AccountLogs:
 
             self.connection.run(chain.id, scan)
             logs.sort(key=lambda log: (log.block.number, log.position))
-            self._keep(chain.id, _ChainCache(cache.span, ranges, logs), head.number)
+            whole = _ChainCache(cache.span, ranges, logs)
+            self._newest[chain.id] = head, whole
+            self._keep(chain.id, whole, head.number)
         runs = [[log for log in logs if low <= log.block.number <= high] for low, high in ranges]
         is_from_start = len(ranges) == 1 and ranges[0][0] <= chain.start_block
         return ChainLogs(head, runs, gap[1] if (gap := newest_gap()) else None, is_from_start)
@@ -120,19 +127,26 @@ class AccountLogs:
             with suppress(OSError, ValueError, msgspec.DecodeError):  # the chain has it all
                 cache = msgspec.json.decode(path.read_bytes(), type=_ChainCache)
         if not cache or (cache.ranges and self._hash(chain, cache.ranges[-1][1]) != cache.anchor):
-            return _ChainCache()
+            cache = _ChainCache()
+        self._caches[chain] = cache
         return cache
 
     def _keep(self, chain: ChainId, read: _ChainCache, head: int) -> None:
         """Keep all but the newest blocks, which can be replaced, and whose logs can lag."""
-        last = head - max(REORG_BLOCKS, min(LOG_SPAN, read.span.blocks) // 2)
+        span, kept = min(LOG_SPAN, read.span.blocks), self._caches[chain]
+        last = head - max(REORG_BLOCKS, span // 2)
+        end = kept.ranges[-1][1] if kept.ranges else None
+        if end is not None and 0 <= last - end < span // 4:  # a new anchor costs a request
+            last = end
         first = read.logs[-MAX_LOGS].block.number if len(read.logs) > MAX_LOGS else 0
         clipped = ((max(low, first), min(high, last)) for low, high in read.ranges)
         ranges = [(low, high) for low, high in clipped if low <= high]
         logs = [log for log in read.logs if first <= log.block.number <= last]
-        anchor = self._hash(chain, ranges[-1][1]) if ranges else b""
+        anchor = kept.anchor
+        if not ranges or ranges[-1][1] != end:
+            anchor = self._hash(chain, ranges[-1][1]) if ranges else b""
         self._caches[chain] = _ChainCache(read.span, ranges, logs, anchor)
-        if ranges and (path := self._path(chain)):
+        if ranges and ranges != kept.ranges and (path := self._path(chain)):
             with suppress(OSError, LocalError):  # the next process then reads the chain again
                 path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
                 replace_file(path, msgspec.json.encode(self._caches[chain]))
@@ -141,9 +155,9 @@ class AccountLogs:
         return self._folder and self._folder / f"{self.connection.index}-{chain}.json"
 
     def _hash(self, chain: ChainId, block: int) -> bytes:
-        return self.connection.request(
-            chain, "eth_getBlockByNumber", hex(block), False, decode=codec.claimed_hash
-        )
+        params = chain, "eth_getBlockByNumber", hex(block), False
+        read = partial(self.connection.request, *params, decode=codec.claimed_hash)
+        return self.connection.seldom(("hash", chain, block), read)
 
 
 class _FlowLocks(AccountLogs):

@@ -51,6 +51,7 @@ class PerpPosition:
             borrowing fee by their value and time. It is None if that fee is not known apart.
         triggers: its stop losses and take profits, with who watches each.
         venue_price_e8: the answer of its venue's feed, or 0. `price_e8` is the feeds' median.
+        spread_uusd: the part of the total's costs that a close pays only if the feed is quiet.
     """
 
     chain: ChainId
@@ -68,6 +69,7 @@ class PerpPosition:
     total_profit_uusd: int | None = None
     triggers: tuple[PositionTrigger, ...] = ()
     venue_price_e8: int = 0
+    spread_uusd: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +178,7 @@ class MarginAccountState:
     """A margin account. The margin figures are None where a price is missing.
 
     `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
-    counts each unexpired credit as fully used, and open `requests` as served. `lendable_uusd` is
+    counts open `requests` as served, and unused credit as given back. `lendable_uusd` is
     the largest loan, after a move of the prices by 1 %. `coins` are on Bitcoin-family chains.
     `withdrawals` are the unpaid ones, and a delayed one is also among the `warnings`.
 

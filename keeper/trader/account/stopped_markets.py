@@ -1,4 +1,4 @@
-"""Find the orders that a stopped market holds up at a venue of contract version 6.
+"""Name a stopped market, and find the orders that it holds up at a venue of contract version 6.
 
 If keepers have stopped its market or the sequencer was down, an order there gets no unchanged
 price. It waits for its feed's next round. No other version has that rule.
@@ -48,16 +48,26 @@ def _is_past_fill(delayed_until: int, now_s: float) -> bool:
 
 def stop_warning(connection: Connection, chain: ChainSpec, market: str) -> str:
     """Return a warning if a new close would wait for its feed's next round, or an empty text."""
-    breaker = chain.contract("Breaker")
-    if not (breaker and connection.spec.contracts_on(chain.id).waits_in_stopped_markets):
+    if not connection.spec.contracts_on(chain.id).waits_in_stopped_markets:
+        return ""
+    return stopped_text(connection, chain, market)
+
+
+def stopped_text(connection: Connection, chain: ChainSpec, market: str) -> str:
+    """Say what a stop of a market means for its traders, or return no text if there is none."""
+    if not (breaker := chain.contract("Breaker")):
         return ""
     with suppress(FlowkeeperError):  # a failed read must not prevent a close
         ((level, _, until),) = connection.read(
             chain.id, breaker, "Breaker", "grades", symbol(market), int(RestrictedAction.INCREASE)
         )
-        if level >= BreakerLevel.STOP and not 0 < until < connection.clock(chain.id):
-            return (
-                f"keepers have stopped {market} on chain {chain.id}, so a close gets the price of"
-                f" the feed's next round, however long that takes; {HOLDS_UP}"
-            )
+        if level < BreakerLevel.STOP or 0 < until < connection.clock(chain.id):
+            return ""
+        text = f"keepers have stopped {market} on chain {chain.id}, so"
+        if not connection.spec.contracts_on(chain.id).waits_in_stopped_markets:
+            return f"{text} no position can be opened or increased there. You can still close"
+        return (
+            f"{text} a close gets the price of the feed's next round, however long that takes;"
+            f" {HOLDS_UP}"
+        )
     return ""

@@ -23,6 +23,7 @@ class OutcomeUnknownError(StillPendingError):
 
 ORDER_PENDING, LIMIT_TOO_TIGHT = "perps: order pending", "perps: limit too tight"
 NOT_PRICED = "perps: price not yet available"
+EARLY_PRICE = "perps: price from the future"
 _WAIT_FOR_FILL = "wait until the pending orders are filled, or run `keeper trade account fill`"
 _BREAKER = "try again later; `keeper audit breaker` on a keeper shows the cause"
 _CAUSES = {
@@ -78,6 +79,7 @@ _CAUSES = {
         "wait for the flow's outcome, or use another of your accounts",
     ),
     "perps: stale price": ("the market's price feed is out of date", "try again after its update"),
+    EARLY_PRICE: ("the feed's price is dated after the newest block", "try again in a moment"),
     "perps: no price": ("the market's feed has no valid price", "try again after its update"),
     "perps: feed unavailable": (
         "the market's feed gave no price in time",

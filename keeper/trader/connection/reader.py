@@ -1,7 +1,8 @@
 """Read a network's chains and contracts for a trader."""
 
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -21,7 +22,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.trader.connection.errors import refusal
+from keeper.trader.connection.errors import EARLY_PRICE, RefusedError, refusal
 
 if TYPE_CHECKING:
     from web3 import Web3
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 LOG_SPAN = 2_000
 """Blocks in one log query, which public endpoints allow."""
 REORG_BLOCKS = 64
+NEW_BLOCK_S = 0.25
+"""While a node adds a block, a call can see its new price at the time of the previous block."""
 _ERROR_SELECTOR = "0x08c379a0"  # Error(string)
 
 
@@ -93,6 +96,10 @@ class NetworkReader(ABC):
         """Return the one instance of a cache's class that this reader and its copies share."""
         instance: T = self._memories.setdefault(kind, kind())
         return instance
+
+    def seldom[T](self, key: Hashable, read: Callable[[], T]) -> T:
+        """Return the result of a read that a display need not repeat with every poll."""
+        return read()
 
     def chain(self, name: int | str) -> ChainSpec:
         """Return a chain by id or name.
@@ -200,6 +207,12 @@ class NetworkReader(ABC):
         """Simulate a call from the owner, by default at the chain's head."""
         call = {"from": to_hex(self.owner), "to": to_hex(to), "data": to_hex(data)}
         call |= {"value": hex(value)} if value else {}
+        try:
+            return self.request(chain, "eth_call", call, block, decode=codec.data)
+        except RefusedError as error:
+            if error.reason != EARLY_PRICE:
+                raise
+        time.sleep(NEW_BLOCK_S)
         return self.request(chain, "eth_call", call, block, decode=codec.data)
 
     def read_struct[T](

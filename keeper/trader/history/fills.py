@@ -45,8 +45,9 @@ from keeper.trader.history.triggers import TriggerEvents, trigger_events
 
 DEFAULT_ENTRIES, MAX_ENTRIES = 20, 1_000
 """Each entry costs a request for its time."""
-_CSV_HEADER = (
-    "time,chain,kind,market,size,price_usd,fee_usd,realised_usd,transaction,note,pricing\n"
+_CSV_COLUMNS = (
+    *("time", "chain", "kind", "market", "size", "price_usd", "fee_usd", "realised_usd"),
+    *("transaction", "note", "pricing", "token", "balance_change", "wallet_change"),
 )
 
 
@@ -109,6 +110,8 @@ class ProfitTotals:
         spread_uusd: the cost of fills at quiet feeds, which `trades_uusd` includes; None if unread.
         may_include_charges: whether a liquidation is final, so that the fee may have corrections.
         expected_charges_uusd: the keepers' charges for liquidations that are not final.
+        written_off_uusd: the debts that the account has never paid, less its borrowing fee, which
+            is then given as 0.
     """
 
     trades_uusd: int
@@ -120,6 +123,33 @@ class ProfitTotals:
     spread_uusd: int | None = None
     may_include_charges: bool = False
     expected_charges_uusd: int = 0
+    written_off_uusd: int = 0
+
+    def other_parts(self) -> dict[str, int]:
+        """Return the signed µUSD that the profit has beside the trades, by their names."""
+        parts = {}
+        if self.written_off_uusd:
+            parts["debt that was written off, less the borrowing fee"] = self.written_off_uusd
+        elif self.borrowing_fee_uusd is not None:
+            charges = " and keepers' charges for liquidations" if self.may_include_charges else ""
+            prices = ", with price changes of the tokens that paid" if self.discount_uusd else ""
+            parts[f"borrowing fee{charges}{prices}"] = -self.borrowing_fee_uusd
+        if self.expected_charges_uusd:
+            parts["expected charges for liquidations"] = -self.expected_charges_uusd
+        if self.pools_uusd is not None:
+            parts["loans, after the borrowing fee and any charges"] = self.pools_uusd
+        if self.discount_uusd:
+            parts["discount on the tokens that paid"] = -self.discount_uusd
+        return parts
+
+    def rows(self) -> list[tuple[str, str]]:
+        """Return each part of the profit in words, and then the total."""
+        spread = f", after a spread of {dollars(self.spread_uusd)}" if self.spread_uusd else ""
+        return [
+            ("trades, after their fees", dollars(self.trades_uusd) + spread),
+            *((name, dollars(uusd)) for name, uusd in self.other_parts().items()),
+            ("total", dollars(self.profit_uusd)),
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +157,7 @@ class TradeHistory:
     """An account's `entries`, newest first. `notes` say which blocks were not read, and why.
 
     `movements` are the changes of its balances, newest first. The `totals` need a keeper's answer
-    and all events; `totals_unknown` says why they are missing.
+    and all events; `totals_unknown` says why they are missing. `liquidation` tells of the last one.
     """
 
     entries: tuple[HistoryEntry, ...]
@@ -135,28 +165,66 @@ class TradeHistory:
     movements: tuple[BalanceMovement, ...] = ()
     totals: ProfitTotals | None = None
     totals_unknown: str = ""
+    liquidation: str = ""
 
     def csv(self) -> str:
-        """Return the entries as CSV, in whole units and dollars."""
+        """Return the history as CSV, in whole units and dollars.
 
-        def number(value: int | None, decimals: int = QUOTE_DECIMALS) -> str:
-            return "" if value is None else f"{Decimal(value).scaleb(-decimals):f}"
-
-        def text(value: str) -> str:  # a spreadsheet must not read it as a formula
-            return f"'{value}" if value.lstrip().startswith(tuple("=+-@")) else value
-
+        The column `wallet_change` adds up to the deposits and withdrawals of each token. The column
+        `realised_usd` less `fee_usd` adds up to the profit, if the `totals` are known.
+        """
+        rows = [(entry.time, _entry_cells(entry)) for entry in self.entries]
+        rows += ((row.time, _movement_cells(row)) for row in self.movements)
+        cells = [row for _, row in sorted(rows, key=lambda row: -row[0])]
+        if self.totals:
+            listed = sum((one.realised_uusd or 0) - (one.fee_uusd or 0) for one in self.entries)
+            others = {"other results of trades": self.totals.trades_uusd - listed}
+            for name, uusd in (others | self.totals.other_parts()).items():
+                cells += [{"kind": name, "realised_usd": _number(uusd)}] if uusd else []
         file = io.StringIO()
-        file.write(_CSV_HEADER)
-        csv.writer(file, lineterminator="\n").writerows(
-            (
-                utc_time(entry.time), entry.chain, entry.kind, text(entry.market),
-                number(entry.size, entry.decimals), number(entry.price_e8, PRICE_DECIMALS),
-                number(entry.fee_uusd), number(entry.realised_uusd), entry.transaction,
-                text(entry.note), entry.pricing,
-            )
-            for entry in self.entries
-        )  # fmt: skip
+        writer = csv.DictWriter(file, _CSV_COLUMNS, lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(cells)
         return file.getvalue()
+
+
+def _number(value: int | None, decimals: int = QUOTE_DECIMALS) -> str:
+    return "" if value is None else f"{Decimal(f'{value}e-{decimals}'):f}"
+
+
+def _text(value: str) -> str:
+    """Return a text that a spreadsheet does not read as a formula."""
+    return f"'{value}" if value.lstrip().startswith(tuple("=+-@")) else value
+
+
+def _entry_cells(entry: HistoryEntry) -> dict[str, object]:
+    return {
+        "time": utc_time(entry.time),
+        "chain": entry.chain,
+        "kind": entry.kind,
+        "market": _text(entry.market),
+        "size": _number(entry.size, entry.decimals),
+        "price_usd": _number(entry.price_e8, PRICE_DECIMALS),
+        "fee_usd": _number(entry.fee_uusd),
+        "realised_usd": _number(entry.realised_uusd),
+        "transaction": entry.transaction,
+        "note": _text(entry.note),
+        "pricing": entry.pricing,
+    }
+
+
+def _movement_cells(row: BalanceMovement) -> dict[str, object]:
+    is_own = row.kind in ("deposit", "withdrawal")
+    return {
+        "time": utc_time(row.time),
+        "chain": row.chain,
+        "kind": row.kind,
+        "transaction": row.transaction,
+        "note": row.purpose or row.note,
+        "token": _text(row.token),
+        "balance_change": _number(row.amount, row.decimals),
+        "wallet_change": _number(-row.amount if is_own else None, row.decimals),
+    }
 
 
 @dataclass(frozen=True, slots=True)

@@ -49,6 +49,8 @@ class BalanceMovement:
         value_uusd: the signed value of a payment or payout at the feed's price of that time.
         discount_uusd: the part of a payment's value that settled no debt; 0 for dollars.
         note: says so if a withdrawal has left the balance and still waits in the vault's queue.
+        purpose: what a payment or payout was for, such as "loss and trading fee", "loan" or "debt".
+        balance: the tokens in that vault afterwards.
     """
 
     chain: ChainId
@@ -62,6 +64,8 @@ class BalanceMovement:
     value_uusd: int | None = None
     discount_uusd: int | None = None
     note: str = ""
+    purpose: str = ""
+    balance: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ A loan is booked in the same way, so a lender's fee merges with the result of it
 keepers' corrections of a liquidation: the debt from an outvoted feed, a refund or a write-off.
 """
 
+import math
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,7 +27,7 @@ from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol, symbol_text
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
-from keeper.contracts.records.pool import WISHED_TOPIC, logged_request
+from keeper.contracts.records.pool import WISHED_TOPIC, PoolRequest, logged_request
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.queries.outcomes import RequestKind, RequestState
@@ -40,11 +41,16 @@ from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.session import hex_of
 from keeper.trader.history.fills import HistoryReader, ProfitTotals, TradeHistory, has_liquidation
 from keeper.trader.history.movements import BalanceChange, BalanceMovement, balance_changes
+from keeper.trader.history.purposes import TransferCause, trade_causes, with_purposes
 
 SHOW_REQUESTS, HISTORY_REQUESTS = 30, 200
 """The look-ups of one call. A page repeats `show` every few seconds."""
+WRITE_OFF_UUSD = 10_000
+"""No fee is negative, so a remainder of minus a cent or less is a debt that was written off."""
 REUSE_S = 20
 """The history uses the statement of a `show` for this long. It reads only the sealed part."""
+UNSETTLED_S = 3_600
+"""A trade is settled within this time, so a later payment is not for a trade that is unlisted."""
 MAX_GAP_PPM = 20_000
 """A venue's feed that is further from the others will have followed them by the time of a fill."""
 
@@ -87,6 +93,7 @@ class ProfitReader:
     def with_profit(self, state: MarginAccountState, statement: Statement) -> MarginAccountState:
         """Return a state with the profit that remains if all its positions are closed now."""
         self._shown = time.monotonic(), statement
+        state = replace(state, positions=tuple(map(self._with_spread, state.positions)))
         try:
             past = self._read_past(statement)
         except FlowkeeperError as error:
@@ -111,8 +118,9 @@ class ProfitReader:
             return history
         try:
             with self._reading(HISTORY_REQUESTS) as past:
-                statement, logs = self._recent_statement(), self._logs()
-                history = replace(history, movements=self._movements(statement, logs, past, limit))
+                statement, logs = self.recent_statement(), self._logs()
+                rows = self._movements(statement, logs, past, limit)
+                history = replace(history, movements=_named(history, rows, statement, logs, limit))
                 history = _with_charges(history, statement.state.charges)
                 _require_sealed(statement)
                 totals = _totals(statement, logs, past)
@@ -129,7 +137,8 @@ class ProfitReader:
         finally:
             self._store.save()
 
-    def _recent_statement(self) -> Statement:
+    def recent_statement(self) -> Statement:
+        """Return the statement of the last `show`, or else a new one."""
         if self._shown and time.monotonic() - self._shown[0] < REUSE_S:
             return self._shown[1]
         return read_statement(self._connection, self._history.logs, with_requests=False)
@@ -158,14 +167,19 @@ class ProfitReader:
         pools, profit = known.totals.pools_uusd + change, known.totals.profit_uusd + change
         return replace(known, totals=replace(known.totals, pools_uusd=pools, profit_uusd=profit))
 
-    def _closing_result(self, position: PerpPosition) -> int:
-        """Return the result of closing a position at a quote, or else at a quiet feed."""
+    def _with_spread(self, position: PerpPosition) -> PerpPosition:
+        spread = self._closing_result(position, is_quiet=False) - self._closing_result(position)
+        return replace(position, spread_uusd=spread)
+
+    def _closing_result(self, position: PerpPosition, *, is_quiet: bool = True) -> int:
+        """Return the result of closing a position at a quote, or else at its feed."""
         chain = self._connection.chain(position.chain)
         market = self._history.market(chain, symbol(position.market))[0]
         feed_e8 = position.venue_price_e8
         if abs(feed_e8 - position.price_e8) * PPM > position.price_e8 * MAX_GAP_PPM:
             feed_e8 = position.price_e8
-        price_e8 = replace(market, price_e8=feed_e8).bound(buys=position.size < 0)
+        bound_e8 = replace(market, price_e8=feed_e8).bound(buys=position.size < 0)
+        price_e8 = bound_e8 if is_quiet else feed_e8
         if market.is_quoted and (price := read_quoting(self._connection, chain, market.name).price):
             _, price_e8 = price.quote(-position.size, market.decimals)
         change = position.size * (price_e8 - position.price_e8) // 10 ** (position.decimals + 2)
@@ -176,7 +190,7 @@ class ProfitReader:
         self, position: PerpPosition, statement: Statement, past: _Past
     ) -> PerpPosition:
         """Add a position's own total, in which positions share the fee by value and time."""
-        if (fee := past.totals.borrowing_fee_uusd) is None:
+        if (fee := past.totals.borrowing_fee_uusd) is None or past.totals.written_off_uusd:
             return position
         chain, name = self._connection.chain(position.chain), symbol(position.market)
         now = CLOCK.unix_s()
@@ -200,10 +214,17 @@ class ProfitReader:
             for change in reversed(changes):
                 log, token = change.log, change.token
                 row = BalanceMovement(
-                    chain.id, log.block.number, times.time(log), hex_of(log.transaction),
-                    change.kind, symbol_text(token.asset), token.decimals, change.amount,
+                    chain.id,
+                    log.block.number,
+                    times.time(log),
+                    hex_of(log.transaction),
+                    change.kind,
+                    symbol_text(token.asset),
+                    token.decimals,
+                    change.amount,
                     note=notes.get(log, ""),
-                )  # fmt: skip
+                    balance=unsigned(log.data, 0),
+                )
                 with suppress(FlowkeeperError):  # the totals then name the cause
                     if change.is_transfer:
                         value, discount = _valued(statement, chain, change, past)
@@ -238,6 +259,37 @@ class ProfitReader:
                         worse_e8 = price_e8 + (spread_e8 if size > 0 else -spread_e8)
                         if unsigned(log.data, 3) == worse_e8:
                             yield replace(market, price_e8=spread_e8).notional(size)
+
+
+def _named(
+    history: TradeHistory,
+    rows: Sequence[BalanceMovement],
+    statement: Statement,
+    logs: _Logs,
+    limit: int,
+) -> tuple[BalanceMovement, ...]:
+    """Return movements with their purposes. Each list is newest first, and cut at `limit`."""
+    events = (log for one in logs.values() for log in one.since(0))
+    wishes = {log: _wish(log) for log in events if log.topics[0] == WISHED_TOPIC}
+    causes = [
+        TransferCause(wish.at, "loan", wish.lend)
+        for log, wish in wishes.items()
+        if _may_have_lent(statement, log)
+    ]
+    causes += trade_causes(history.entries)
+    oldest = [items[-1].time for items in (history.entries, rows) if len(items) >= limit]
+    paid_until = rows[-1].time if len(rows) >= limit else 0
+    named = with_purposes(
+        rows[::-1],
+        (cause for cause in causes if cause.time >= paid_until),
+        known_since=max(oldest) + UNSETTLED_S if oldest else 0,
+        left_at=min((wish.at for wish in wishes.values() if wish.part), default=math.inf),
+    )
+    return tuple(named)[::-1]
+
+
+def _wish(log: Log) -> PoolRequest:
+    return logged_request(log.topics[1], unsigned(log.topics[2], 0), log.data)
 
 
 def _with_charges(history: TradeHistory, charges: Sequence[ExpectedCharge]) -> TradeHistory:
@@ -285,15 +337,18 @@ def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals
     lent = _lent(statement)
     expected = sum(charge.amount_uusd for charge in statement.state.charges)
     is_liquidated = any(has_liquidation(logs[chain], sealed.cut[chain.id]) for chain in logs)
+    is_forgiven = booked <= -WRITE_OFF_UUSD and not is_lender and (is_liquidated or not discounts)
+    written_off = -booked if is_forgiven else 0
     return ProfitTotals(
         trades_uusd=trades,
         discount_uusd=discounts,
-        borrowing_fee_uusd=None if is_lender else booked,
+        borrowing_fee_uusd=None if is_lender else booked + written_off,
         may_include_charges=is_liquidated,
         pools_uusd=lent - booked if is_lender else None,
         lent_uusd=lent,
         profit_uusd=trades - discounts - booked - expected + lent,
         expected_charges_uusd=expected,
+        written_off_uusd=written_off,
     )
 
 
@@ -316,7 +371,7 @@ def _may_have_lent(statement: Statement, log: Log) -> bool:
     sealed = statement.sealed
     if log.topics[0] != WISHED_TOPIC or log.block.number > sealed.cut[chain]:
         return False
-    wish = logged_request(log.topics[1], unsigned(log.topics[2], 0), log.data)
+    wish = _wish(log)
     refused = (at for at in sealed.requests or () if at.state is RequestState.REFUSED)
     keys = {(at.kind, at.chain, at.number, at.time) for at in refused}
     return not wish.part and (RequestKind.LEND, chain, wish.place, wish.at) not in keys

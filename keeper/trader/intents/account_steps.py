@@ -10,6 +10,7 @@ from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.intents.steps import DepositStep, PoolStep, TriggerStep
 from keeper.trader.vault import balances as vault
+from keeper.trader.venue.credit import release_for_loan
 from keeper.trader.venue.perps import read_market
 
 CallStep = DepositStep | PoolStep | TriggerStep
@@ -39,6 +40,8 @@ def send(connection: Connection, step: CallStep) -> str:
         return vault.deposit(connection, chain, token, int(step.terms.amount))
     if isinstance(step, TriggerStep):
         _prepare_trigger(connection, step)
+    elif step.action == "lend":
+        release_for_loan(connection, int(step.terms.amount))
     return connection.send(
         chain.id, possible_calls(connection, step)[0], step.record.text
     ).transaction

@@ -18,6 +18,7 @@ from keeper.contracts.records.pool import WISHED_TOPIC, PoolRequest, logged_requ
 from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.queries.objects import AccountRequest
 from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
+from keeper.trader.account.figure_text import dollars_down
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.account.unpaid_gains import smallest_transfer
 from keeper.trader.connection.errors import StillPendingError
@@ -151,5 +152,5 @@ def _refusal(step: PoolStep, request: AccountRequest) -> str:
         return f"keepers paid nothing: {cause}"
     text = f"keepers refused the loan, and its dollars are in the account: {cause}"
     if request.servable and request.servable >= MIN_CAPITAL_UUSD:
-        return f"{text}; they would have served {dollars(request.servable)}"
+        return f"{text}; they would have served {dollars_down(request.servable)}"
     return f"{text}; they would have served no amount" if request.reason else text

@@ -100,7 +100,8 @@ class WithdrawalTerms(StepTerms, frozen=True, kw_only=True):
     """A withdrawal from one vault to the address `to`.
 
     It has a `schedule` if the vault's limits split or delay it. With `all`, it shrinks to the
-    balance that unsettled losses leave. With `needs_parts`, no single request could pay it.
+    tokens that nothing needs. With `needs_parts`, no single request could pay it. A `single` one
+    is requested at once and as a whole, or refused.
     """
 
     token: str
@@ -109,6 +110,7 @@ class WithdrawalTerms(StepTerms, frozen=True, kw_only=True):
     schedule: list[ScheduledPart] | None = None
     all: bool | None = None
     needs_parts: bool | None = None
+    single: bool | None = None
 
 
 class WithdrawalProgress(CallProgress, kw_only=True):
@@ -212,7 +214,10 @@ class PaymentTerms(StepTerms, frozen=True, kw_only=True):
 
 
 class BridgeTerms(PaymentTerms, frozen=True, kw_only=True):
-    """A transfer. `seconds` is its quoted time, and `section` is its bridge's configuration."""
+    """A transfer. `seconds` is its quoted time, and `section` is its bridge's configuration.
+
+    With `all`, it sends the whole `max_input` to the owner, so that no dust stays on the origin.
+    """
 
     destination: int
     max_input: Units
@@ -221,6 +226,7 @@ class BridgeTerms(PaymentTerms, frozen=True, kw_only=True):
     bridge: str
     mode: str
     section: dict[str, Any]
+    all: bool | None = None
 
 
 class PaymentCall(msgspec.Struct, frozen=True, kw_only=True):

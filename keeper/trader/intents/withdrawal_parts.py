@@ -24,8 +24,10 @@ from keeper.margin.withdrawal_limits import (
 )
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
+from keeper.trader.account.figure_text import offer_text
 from keeper.trader.account.newest import parameters, prices, vaults
 from keeper.trader.account.queued_releases import limits_of
+from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.intents.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
@@ -39,7 +41,7 @@ from keeper.trader.intents.steps import (
     read_step,
 )
 from keeper.trader.vault import balances as vault
-from keeper.trader.vault.cash_out import kept_for_losses, rest_text
+from keeper.trader.vault.cash_out import rest_text
 from keeper.trader.vault.withdrawal_payment import WithdrawalEndedError, payment_time
 
 EXIT_REMEDY = "`keeper trade account exit` pays any amount after the vault's exit delay"
@@ -76,8 +78,8 @@ def plan_withdrawal(
     parts = schedule(_with_keepers_threshold(connection, token, limits), amount)
     if (possible := sum(part.amount for part in parts)) < amount:
         raise RefusedError(
-            f"even in parts, the circuit breaker lets only {vault.amount_text(possible, token)}"
-            " leave this vault",
+            f"even in parts, the circuit breaker lets only {offer_text(possible, token.decimals)}"
+            f" {symbol_text(token.asset)} leave this vault",
             where=f"chain {chain.id}",
             remedy=EXIT_REMEDY,
         )
@@ -111,6 +113,20 @@ def plan_withdrawal(
         )
     notes = schedule_lines(parts, limits.now, token) if len(parts) > 1 else []
     return WithdrawalPlan(step, notes, "; ".join(cautions))
+
+
+def single_withdrawal(
+    chain: ChainSpec, token: Token, amount: int, to: bytes, *, is_all: bool
+) -> IntentStep:
+    """Return the step that withdraws from one vault with one request."""
+    terms = WithdrawalTerms(
+        token=symbol_text(token.asset),
+        amount=Units(amount),
+        to=hex_of(to),
+        all=is_all or None,
+        single=True,
+    )
+    return planned_step("withdraw", chain.id, f"withdraw {vault.amount_text(amount, token)}", terms)
 
 
 def _with_keepers_threshold(
@@ -166,6 +182,30 @@ def progress_text(connection: Connection, step: WithdrawalStep) -> str:
     return text
 
 
+def is_all_requested(step: WithdrawalStep) -> bool:
+    """Return whether the open request is for all that a step has yet to get."""
+    request = step.progress.request
+    if request is None or request.state != "requested":
+        return False
+    return _paid(step) + request.amount == step.terms.amount
+
+
+def whereabouts_text(connection: Connection, step: WithdrawalStep) -> str:
+    """Say where the tokens of a step are, if nothing more is sent."""
+    chain, request = connection.chain(step.record.chain), step.progress.request
+    receiver = "your wallet" if step.terms.to == hex_of(connection.owner) else step.terms.to
+    requested = request.amount if request and request.state == "requested" else 0
+    places = {
+        f"is in {receiver} on chain {chain.id}": _paid(step),
+        f"stays requested, and keepers pay it to {receiver} on chain {chain.id}": requested,
+        "stays in the account": step.terms.amount - _paid(step) - requested,
+    }
+    token = connection.token(chain, step.terms.token)
+    return ", and ".join(
+        f"{vault.amount_text(amount, token)} {place}" for place, amount in places.items() if amount
+    )
+
+
 def _paid(step: WithdrawalStep) -> int:
     return sum(part.amount for part in step.progress.parts or ())
 
@@ -191,13 +231,13 @@ class PartRequests:
         self._to = bytes.fromhex(step.terms.to[2:])
 
     def run(self, *, wait: bool) -> None:
-        """Run the step until it is done. Without `wait`, one that `needs_parts` does what is due.
+        """Run the step until it is done. Without `wait`, it may only do what is due.
 
         Raises:
             RefusedError: a part is refused. The earlier parts stay paid.
         """
         step, progress = self._step, self._progress
-        wait = wait or not step.terms.needs_parts
+        wait = wait or not (step.terms.needs_parts or step.terms.single)
         self._find_interrupted_request()
         while True:
             request = progress.request
@@ -213,15 +253,22 @@ class PartRequests:
         self._conclude()
 
     def observe(self) -> None:
-        """Record the payment of a schedule's open request. Nothing is sent."""
+        """Record the payment of the open request. Nothing is sent."""
         step, request = self._step, self._progress.request
-        if not (step.terms.schedule and request and request.state == "requested"):
+        if not (request and request.state == "requested"):
             return
         with suppress(FlowkeeperError):  # running the step reports the cause
             address = bytes.fromhex(request.vault[2:])
             if vault.has_open_request(self._connection, self._chain, address, self._token):
                 return
-            if paid_at := payment_time(self._connection, request, None, wait=False):
+            try:
+                paid_at = payment_time(self._connection, request, None, wait=False)
+            except RefusedError as error:
+                if is_all_requested(step) and not self._progress.is_ending:
+                    step.record.state = "failed"
+                    self._progress.outcome = str(error)
+                return
+            if paid_at:
                 self._note_payment(request, paid_at)
             if _paid(step) == step.terms.amount:
                 self._conclude()
@@ -273,12 +320,15 @@ class PartRequests:
         progress.from_block = connection.head(self._chain.id).number + 1
         progress.part = Units(amount)
         self._save()
-        with suppress(vault.AboveLimitError):  # the limit has just fallen, and is read again
+        try:
             self._record(
                 vault.request_withdrawal(
                     connection, self._chain, self._token, amount, self._to, check=self._check
                 )
             )
+        except vault.AboveLimitError:  # the limit of a part has just fallen, and is read again
+            if self._step.terms.single:
+                raise
 
     def _record(self, request: vault.Withdrawal) -> None:
         self._progress.request = request
@@ -305,6 +355,8 @@ class PartRequests:
         except (vault.AboveLimitError, vault.BalanceTooLowError) as error:
             progress.request = None
             self._save()
+            if isinstance(error, vault.AboveLimitError) and self._step.terms.single:
+                raise
             if isinstance(error, vault.BalanceTooLowError) and not self._step.terms.all:
                 balance = vault.largest_balance(connection, self._chain, self._token)[0]
                 if balance < request.amount:  # otherwise it has moved to a successor vault
@@ -330,6 +382,8 @@ class PartRequests:
     def _due_amount(self, *, wait: bool) -> int | None:
         """Return the next part once it is due, or 0 at the end. Without `wait`, it may be None."""
         connection = self._connection
+        if self._step.terms.single:
+            return 0 if self._progress.parts else self._wanted()
         while _paid(self._step) < self._step.terms.amount:
             wanted, limits = connection.wait("the vault's limits", self._read)
             if not wanted:
@@ -354,15 +408,22 @@ class PartRequests:
     def _read(self) -> tuple[int, VaultLimits]:
         """Return the amount that is still wanted, and the limits of the vault that holds it."""
         connection, chain, token = self._connection, self._chain, self._token
-        balance, address = vault.largest_balance(connection, chain, token)
+        address = vault.largest_balance(connection, chain, token)[1]
+        limits = limits_of(connection, chain, address, token)
+        return self._wanted(), _with_keepers_threshold(connection, token, limits)
+
+    def _wanted(self) -> int:
+        connection, chain, token = self._connection, self._chain, self._token
         wanted = self._step.terms.amount - _paid(self._step)
         if self._step.terms.all:
-            free = balance - kept_for_losses(connection, chain, token, balance)
-            wanted = max(0, min(wanted, free))
+            statement = read_statement(connection)
+            if wanted > vault.accepted_amount(statement, chain.id, token):
+                wanted = statement.withdrawable(chain.id, token.asset)
             if not (wanted or self._progress.parts):
-                raise RefusedError("the balance has left, or unsettled losses and fees need it")
-        limits = limits_of(connection, chain, address, token)
-        return wanted, _with_keepers_threshold(connection, token, limits)
+                raise RefusedError(
+                    f"the balance has left, or {vault.needed_text(statement)} need it"
+                )
+        return wanted
 
     def _wait_until(self, due_at: int, now: int) -> None:
         connection = self._connection

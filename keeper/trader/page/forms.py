@@ -15,26 +15,26 @@ from keeper.common.amounts import (
     without_dollar_sign,
 )
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div, ppm_ceil
 from keeper.trader import Client, RefusedError, TraderIntent
-from keeper.trader.account.arguments import trigger_prices
+from keeper.trader.account.arguments import percent_ppm, trigger_prices
 from keeper.trader.account.closing import close_risk
+from keeper.trader.account.figure_text import dollars_down, offer_text
+from keeper.trader.account.figures import RESERVE_MOVE_PPM
 from keeper.trader.account.markets import Market
 from keeper.trader.account.pending import VenuePosition, read_position
-from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import TriggerPrices
 from keeper.trader.page.exit_plan import plan_exit
 from keeper.trader.plans.account import AccountPlanner
+from keeper.trader.plans.planner import Planner
+from keeper.trader.plans.positions import worst_of
 from keeper.trader.plans.preview import (
     OrderPreview,
     preview_order,
-    preview_reversal,
     withdrawal_effect,
 )
-from keeper.trader.vault import balances as vault
-from keeper.trader.vault.cash_out import kept_for_losses
 from keeper.trader.venue import perps
-from keeper.trader.venue.largest_order import largest_opening, pool_room
+from keeper.trader.venue.largest_order import largest_opening, pool_room, rounded_size
 from keeper.trader.venue.price_limits import default_slippage_ppm
 
 Planned = tuple[TraderIntent, OrderPreview | None]
@@ -50,12 +50,11 @@ def read_number(text: str, decimals: int, field: str) -> int:
     text = text.strip()
     if may_have_thousands_point(text.replace(",", ".")):
         whole, fraction = re.split("[.,]", text)
-        small = f"{whole}.{fraction}".rstrip("0").rstrip(".")
-        unambiguous = f"{small}0" if may_have_thousands_point(small) else small
+        thousandths = int(whole + fraction)
         raise ConfigError(
-            f"{text} can mean {whole}{fraction} or {small}",
+            f"{text} can mean {thousandths} or {format_units(thousandths, 3)}",
             where=field,
-            remedy=f"write {whole}{fraction} or {unambiguous}",
+            remedy=f"write {thousandths} or {offer_text(thousandths, 3)}",
         )
     try:
         pointed = text.replace(",", ".") if may_have_decimal_comma(text) else text
@@ -74,10 +73,9 @@ def _exact(text: str, decimals: int, field: str) -> str | None:
 
 
 def _percent_ppm(text: str, field: str) -> int:
-    part = read_number(text.strip().removesuffix("%"), 4, field)
-    if part > PPM:
-        raise ConfigError(f"{text.strip()} is above 100%", where=field)
-    return part
+    return percent_ppm(
+        _plain(read_number(text.strip().removesuffix("%"), 4, field), 4) + "%", field
+    )
 
 
 def _amount(text: str, decimals: int, whole: int, field: str) -> int:
@@ -160,17 +158,13 @@ class _OrderForm(_Form, tag="trade"):
             raise RefusedError(
                 "the account has the opposite position", remedy="choose Close or Reverse"
             )
-        size = self._opening_size(client, market, sign)
+        size = sign * self._opening_size(planner, market, sign)
+        worst_e8 = worst_of(market, self._slippage_ppm(market, close=False), buys=sign > 0)
         intent = planner.trade(
-            market,
-            sign * size,
-            self._slippage_ppm(market, close=False),
-            close=False,
-            triggers=self._triggers(),
-            force=bool(self.force),
+            market, size, worst_e8, close=False, triggers=self._triggers(), force=bool(self.force)
         )
-        order = preview_order(client.connection, market, sign * size, close=False)
-        _refuse_uncovered(client, market, order, sign)
+        order = preview_order(client.connection, planner.statement, market, size, close=False)
+        _refuse_uncovered(planner, market, order, sign)
         return intent, order
 
     def _reverse(self, client: Client, market: Market, position: VenuePosition) -> Planned:
@@ -181,13 +175,15 @@ class _OrderForm(_Form, tag="trade"):
         if "%" in self.size:
             size = _amount(self.size, market.decimals, abs(position.expected), "Size")
         else:
-            size = self._opening_size(client, market, sign, closed)
-        statement = read_statement(connection).after_openings()
+            size = self._opening_size(planner, market, sign, closed)
+        statement = planner.statement.after_openings()
         if (risk := close_risk(statement, [(market, closed)])).is_confirmed:
             raise RefusedError(risk.text, remedy=_HEDGE_REMEDY)
         planner.warn(risk.text)
-        order = preview_reversal(connection, market, held, sign * size)
-        _refuse_uncovered(client, market, order, sign, closed)
+        order = preview_order(
+            connection, planner.statement, market, sign * size, close=False, closed=held
+        )
+        _refuse_uncovered(planner, market, order, sign, closed)
         slippages = (
             self._slippage_ppm(market, close=True),
             self._slippage_ppm(market, close=False),
@@ -206,63 +202,50 @@ class _OrderForm(_Form, tag="trade"):
         if size == expected and "%" in self.size:
             size = abs(held)
         if size > abs(held):
-            whole = format_units(abs(held), market.decimals)
+            whole = offer_text(abs(held), market.decimals)
             raise RefusedError(f"the position's size is only {whole}")
         try:
             planner = _planner(client)
-            risk = close_risk(read_statement(connection).after_openings(), [(market, size)])
+            risk = close_risk(planner.statement.after_openings(), [(market, size)])
             if risk.is_confirmed:
                 raise RefusedError(risk.text, remedy=_HEDGE_REMEDY)
-            warning = risk.text
-            order = preview_order(connection, market, size, close=True)
+            order = preview_order(connection, planner.statement, market, size, close=True)
         except UnreachableError as error:  # another chain's outage must not prevent a close
             others = frozenset(chain.id for chain in connection.chains) - {market.chain.id}
             planner, order = AccountPlanner(replace(connection, skipped=others), check=False), None
-            warning = f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}"
-        planner.warn(warning)
-        change = -size if held > 0 else size
-        slippage_ppm = self._slippage_ppm(market, close=True)
-        return planner.trade(market, change, slippage_ppm, close=True), order
+            planner.warn(f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}")
+        worst_e8 = worst_of(market, self._slippage_ppm(market, close=True), buys=held < 0)
+        return planner.trade(market, size, worst_e8, close=True), order
 
-    def _opening_size(self, client: Client, market: Market, side: int, closed: int = 0) -> int:
+    def _opening_size(self, planner: Planner, market: Market, side: int, closed: int = 0) -> int:
         """Return the size of `0.5`, of `$1500`, of `2x`, which is twice the equity, or of `max`."""
         text = self.size.strip().lower()
         if text == "max":
-            size = _largest(client, market, side, closed)
+            size = largest_opening(planner.connection, planner.statement, market, side, closed)
         elif text.startswith("$"):
             size = market.size_for(read_number(text[1:], QUOTE_DECIMALS, "Size"))
         elif text.endswith(("x", "×")):
-            value = (client.show().equity_uusd or 0) * read_number(text[:-1], 6, "Size") // PPM
+            equity = planner.statement.state.equity_uusd or 0
+            value = equity * read_number(text[:-1], 6, "Size") // PPM
             size = market.size_for(value)
         else:
             return read_number(text, market.decimals, "Size")
         if market.price_e8 <= 0:
             raise RefusedError(f"{market.name} has no price")
-        if size <= 0 and text == "max" and pool_room(client.connection, market, side) == 0:
+        if size <= 0 and text == "max" and pool_room(planner.connection, market, side) == 0:
             raise RefusedError("the venue's liquidity pool cannot cover another position")
         if size <= 0:
             remedy = "deposit first" if text == "max" else "deposit first, or order more"
             raise RefusedError(f"{text} buys nothing", remedy=remedy)
-        return _rounded(size)
-
-
-def _rounded(size: int) -> int:
-    """Round a size down to four significant digits."""
-    step: int = 10 ** max(0, len(str(size)) - 4)
-    return size - size % step
-
-
-def _largest(client: Client, market: Market, side: int, closed: int) -> int:
-    statement = read_statement(client.connection)
-    return _rounded(largest_opening(client.connection, statement, market, side, closed))
+        return rounded_size(size)
 
 
 def _refuse_uncovered(
-    client: Client, market: Market, order: OrderPreview, side: int, closed: int = 0
+    planner: Planner, market: Market, order: OrderPreview, side: int, closed: int = 0
 ) -> None:
-    if order.missing_collateral_uusd and _planner(client).check:
-        largest = _largest(client, market, side, closed)
-        less = f", or order {format_units(largest, market.decimals)}" if largest else ""
+    if order.missing_collateral_uusd:
+        most = largest_opening(planner.connection, planner.statement, market, side, closed)
+        less = f", or order at most {offer_text(most, market.decimals)}" if most else ""
         raise RefusedError(
             f"this order needs about {dollars(order.missing_collateral_uusd)} more collateral",
             remedy=f"deposit on any chain{less}",
@@ -278,16 +261,15 @@ class _TransferForm(_Form, tag="withdraw"):
     source: Literal["account", "wallet"] = "account"
 
     def plan(self, client: Client) -> Planned:
-        connection, whole = client.connection, 0
-        token = connection.token(chain := connection.chain(self.chain), self.token)
-        if "%" in self.amount:
-            balance = vault.largest_balance(connection, chain, token)[0]
-            if self.source == "wallet" or not balance:
-                raise ConfigError("a transfer between chains needs an amount, not a percentage")
-            whole = balance - kept_for_losses(connection, chain, token, balance)
-        text = without_dollar_sign(self.amount, self.token)
-        units = _amount(text, token.decimals, whole, "Amount")
-        amount = "all" if units == whole else _plain(units, token.decimals)
+        connection, text = client.connection, self.amount.strip().lower()
+        token = connection.token(connection.chain(self.chain), self.token)
+        if "%" not in text and text not in ("all", "max"):
+            units = read_number(without_dollar_sign(text, self.token), token.decimals, "Amount")
+            amount = _plain(units, token.decimals)
+        elif self.source == "wallet":
+            raise ConfigError("a transfer from the wallet needs a number", where="Amount")
+        else:
+            amount = f"{_plain(_percent_ppm(text, 'Amount'), 4)}%" if "%" in text else text
         plan = client.plan_withdrawal if self.source == "account" else client.plan_delivery
         intent = plan(
             amount, self.token, chain=self.chain, within=self.within, via="best", trust=self.trust
@@ -355,15 +337,28 @@ class _PoolForm(_Form, tag="lend"):
 
     def plan(self, client: Client) -> Planned:
         chain = client.connection.chain(self.chain)
+        planner, text = _planner(client), without_dollar_sign(self.amount)
         if self.side == "leave":
-            if "%" not in self.amount:
-                raise ConfigError("write the part of your share, such as 50%", where="Amount")
-            return _planner(client).leave(chain, _percent_ppm(self.amount, "Amount")), None
+            return planner.leave(chain, _part_of_share(planner, chain.id, text)), None
         free = 0
-        if "%" in self.amount and not (free := read_statement(client.connection).lendable_uusd):
+        if "%" in text and not (free := planner.statement.lendable_uusd):
             raise RefusedError("the account has no free dollars, and lends no other token")
-        amount = _amount(without_dollar_sign(self.amount), QUOTE_DECIMALS, free, "Amount")
-        return _planner(client).lend(chain, amount), None
+        return planner.lend(chain, _amount(text, QUOTE_DECIMALS, free, "Amount")), None
+
+
+def _part_of_share(planner: Planner, chain: ChainId, text: str) -> int:
+    """Return a percentage, or dollars as a part of the account's share of a pool, in ppm."""
+    if "%" in text:
+        return _percent_ppm(text, "Amount")
+    amount, loan = read_number(text, QUOTE_DECIMALS, "Amount"), planner.statement.loans.get(chain)
+    if not (loan and loan.yours_uusd):
+        raise RefusedError(
+            "keepers report no share of this pool", remedy="write a part, such as 50%"
+        )
+    if amount > ppm_ceil(loan.yours_uusd, PPM + RESERVE_MOVE_PPM):  # its value moves
+        remedy = f"take at most {dollars_down(loan.yours_uusd)}"
+        raise RefusedError("your share is worth less", remedy=remedy)
+    return min(PPM, ceil_div(amount * PPM, loan.yours_uusd))
 
 
 class _ExitForm(_Form, tag="exit"):

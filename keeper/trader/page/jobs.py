@@ -18,7 +18,7 @@ from keeper.common.units import PPM
 from keeper.snapshot.queries.outcomes import RequestState
 from keeper.trader import Client, TraderIntent
 from keeper.trader.intents.intent import FINAL_STATES, IntentStore
-from keeper.trader.intents.steps import MonitorStep, PoolStep, TradeStep, read_step
+from keeper.trader.intents.steps import MonitorStep, PoolStep, TradeStep, WithdrawalStep, read_step
 from keeper.trader.page.job import IntentJob
 from keeper.web.wallet_queue import WalletQueue
 
@@ -45,7 +45,7 @@ def _claims(intent: TraderIntent) -> set[object]:
     """
     steps = [read_step(record) for record in intent.steps]
     if intent.state == "waiting":  # it sends nothing more, and can wait for days
-        return set()
+        return {"collateral"} if isinstance(steps[-1], WithdrawalStep) else set()
     claims: set[object] = {intent.goal}
     for step in steps:
         record = step.record
@@ -85,16 +85,18 @@ class IntentJobs:
 
     async def _update_waiting(self) -> None:
         for intent in self.unfinished():
-            if intent.state != "waiting" or intent.id in self._jobs:
-                continue
-            try:
-                await trio.to_thread.run_sync(  # type: ignore[call-arg]
-                    self._client.status, intent.id, abandon_on_cancel=True
-                )
-            except FlowkeeperError as error:
-                log.debug("page_status_failed", intent=intent.id, error=str(error))
-            except Exception:  # one intent must not end the others, which may protect the account
-                log.exception("page_intent_failed", intent=intent.id)
+            if intent.state == "waiting" and intent.id not in self._jobs:
+                await self._update(intent.id)
+
+    async def _update(self, name: str) -> None:
+        try:
+            await trio.to_thread.run_sync(  # type: ignore[call-arg]
+                self._client.status, name, abandon_on_cancel=True
+            )
+        except FlowkeeperError as error:
+            log.debug("page_status_failed", intent=name, error=str(error))
+        except Exception:  # one intent must not end the others, which may protect the account
+            log.exception("page_intent_failed", intent=name)
 
     def offer(self, intent: TraderIntent) -> None:
         """Keep a preview for `confirm`."""
@@ -154,7 +156,9 @@ class IntentJobs:
                 running |= {"condition": "signing", "buttons": ["stop", "forget"]}
             return running
         if intent.state == "waiting":
-            return {"buttons": ["discard"]}
+            # A running job can fill an order that keepers leave, and renew a request for all.
+            can_help = intent.steps[-1].action in ("trade", "withdraw")
+            return {"buttons": ["resume", "discard"] if can_help else ["discard"]}
         with self._store.lock(intent.id) as locked:
             if not locked:
                 return {"state": "running", "detail": f"in another command: {intent.detail}"}
@@ -200,5 +204,6 @@ class IntentJobs:
     async def _follow(self, name: str) -> None:
         if cause := await self._jobs[name].run():
             self._interruptions[name] = cause
+            await self._update(name)  # a sent order or request goes on without its job
         del self._jobs[name]
         self._on_end()

@@ -6,6 +6,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import symbol_text
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.newest import read_venue
+from keeper.trader.account.stopped_markets import stopped_text
 from keeper.trader.connection.feed_rounds import FeedRounds
 from keeper.trader.connection.session import Connection
 
@@ -21,7 +22,7 @@ class VenuePrices:
         self._feeds: dict[bytes, FeedRounds] = {}
 
     def read(self) -> list[dict[str, Any]]:
-        """Return each market's name and rounds, and the error of a feed that cannot be read."""
+        """Return each market's name and rounds, its stop, and the error of a feed that fails."""
         connection, chain, markets = self._connection, self._chain, []
         (names,) = read_venue(connection, chain, "markets")
         for name in names:
@@ -33,6 +34,13 @@ class VenuePrices:
                 self._feeds[name].update(MAX_ROUND_CALLS // len(names))
             except FlowkeeperError as error:
                 problem = str(error)
-            rounds = self._feeds[name].points()
-            markets.append({"market": symbol_text(name), "rounds": rounds, "error": problem})
+            market = symbol_text(name)
+            markets.append(
+                {
+                    "market": market,
+                    "rounds": self._feeds[name].points(),
+                    "error": problem,
+                    "stopped": stopped_text(connection, chain, market),
+                }
+            )
         return markets

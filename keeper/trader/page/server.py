@@ -117,7 +117,7 @@ class TraderPage:
                 {"id": chain.id, "name": chain_name(chain.id), "venue": chain in connection.venues}
                 for chain in connection.chains
             ],
-            "sections": self._sections.json(),
+            **self._sections.json(),
             "intents": self._jobs.json(),
             "requests": self._wallet.json(),
         }

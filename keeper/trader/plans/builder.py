@@ -2,9 +2,11 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from keeper.trader.account import newest
 from keeper.trader.account.state import MarginAccountState
+from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.intent import IntentStep, TraderIntent
@@ -38,8 +40,15 @@ class PlanBuilder:
     routes: list[RouteOption] = field(default_factory=list)
     cautions: list[str] = field(default_factory=list)
 
-    def __post_init__(self) -> None:
-        self.prices = newest.prices(self.connection)
+    @cached_property
+    def prices(self) -> dict[bytes, int]:
+        """The median of each market's feeds."""
+        return newest.prices(self.connection)
+
+    @cached_property
+    def statement(self) -> Statement:
+        """The account, which one plan reads once."""
+        return read_statement(self.connection)
 
     def warn(self, caution: str) -> None:
         """Add a note that is a caution, unless it is empty."""

@@ -3,10 +3,10 @@
 Planning reads the chains and sends nothing.
 """
 
-from keeper.trader.plans.positions import PositionPlanner
+from keeper.trader.plans.orders import OrderPlanner
 from keeper.trader.plans.protection import ProtectionPlanner
-from keeper.trader.plans.transfers import TransferPlanner
+from keeper.trader.plans.withdrawals import WithdrawalPlanner
 
 
-class Planner(TransferPlanner, PositionPlanner, ProtectionPlanner):
+class Planner(WithdrawalPlanner, OrderPlanner, ProtectionPlanner):
     """Builds one intent of any kind."""

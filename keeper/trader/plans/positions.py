@@ -1,6 +1,7 @@
 """Plan the orders that change an account's positions."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from keeper.common.amounts import (
     dollars,
@@ -11,10 +12,9 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import count, rate_text
 from keeper.common.units import ChainId, symbol
 from keeper.trader.account import closing, newest, rates
-from keeper.trader.account.expected_fill import expected_wait_s
+from keeper.trader.account.expected_fill import expected_fill, expected_wait_s
+from keeper.trader.account.figure_text import offer_text
 from keeper.trader.account.markets import Market
-from keeper.trader.account.pending import read_position
-from keeper.trader.account.statement import read_statement
 from keeper.trader.account.stopped_markets import stop_warning
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.connection.errors import RefusedError
@@ -31,9 +31,14 @@ from keeper.trader.plans.builder import PlanBuilder
 from keeper.trader.vault import settler
 from keeper.trader.venue import order_credit, perps
 from keeper.trader.venue.feed_checks import close_warning
-from keeper.trader.venue.largest_order import pool_room
+from keeper.trader.venue.largest_order import largest_opening, pool_room
 from keeper.trader.venue.price_limits import refuse_tight_limit
 from keeper.trader.venue.trigger_review import review_trades
+
+
+def worst_of(market: Market, slippage_ppm: int | None, *, buys: bool) -> int:
+    """Return an order's worst price. Without `slippage_ppm` it is 0, which accepts any."""
+    return 0 if slippage_ppm is None else market.worst_price(slippage_ppm, buys=buys)
 
 
 class PositionPlanner(PlanBuilder):
@@ -46,7 +51,7 @@ class PositionPlanner(PlanBuilder):
         digits = size.strip().removeprefix("-")
         target = 0 if digits and not digits.strip("0.") else parse_units(digits, decimals, "SIZE")
         target = -target if size.strip().startswith("-") else target
-        inputs = read_statement(self.connection)
+        inputs = self.statement
         state, closes = inputs.state, []
         is_opening = any(trade.is_unsent for trade in state.pending)
         if is_opening or any(venue.pending_orders for venue in state.venues):
@@ -78,7 +83,9 @@ class PositionPlanner(PlanBuilder):
             self.warn(risk.text)
             for market, closed in closes:
                 buys = size_by_chain[market.chain.id] < 0
-                self._add_trade(market, closed, slippage_ppm, buys=buys, close=True)
+                worst_e8 = worst_of(market, slippage_ppm, buys=buys)
+                self._warn_of_close(market, is_limited=True)
+                self._add_trade(market, closed if buys else -closed, worst_e8, close=True)
         trades = [
             (market, closed if size_by_chain[market.chain.id] < 0 else -closed)
             for market, closed in closes
@@ -92,13 +99,10 @@ class PositionPlanner(PlanBuilder):
                 limit = order_credit.credit_needed(self.connection, market, more)
                 order_credit.check_collateral(self.connection, market.chain, limit)
             review = review_trades(self.connection, [*trades, (market, more)], statement=inputs)
+            worst_e8 = worst_of(market, slippage_ppm, buys=more > 0)
+            self._warn_of_credit(market, more)
             self._add_trade(
-                market,
-                more,
-                slippage_ppm,
-                buys=more > 0,
-                close=False,
-                keeps_triggers=review.keeps_triggers,
+                market, more, worst_e8, close=False, keeps_triggers=review.keeps_triggers
             )
             self.add_review(review)
         return self._finish("hold", f"hold {format_units(target, decimals)} {name}")
@@ -146,68 +150,54 @@ class PositionPlanner(PlanBuilder):
     def _add_trade(
         self,
         market: Market,
-        size: int,
-        slippage_ppm: int | None,
+        change: int,
+        worst_e8: int,
         *,
-        buys: bool,
         close: bool,
-        closed: int = 0,
         triggers: TriggerPrices = NO_TRIGGERS,
         keeps_triggers: bool = False,
         follows_orders: bool = False,
+        slippage_ppm: int | None = None,
     ) -> None:
-        """Add an order. Without `slippage_ppm`, it accepts any price.
-
-        `closed` is the size that an earlier step closes in the same market. The limit then applies
-        to the price at which this order is sent. `follows_orders` is that of `TradeTerms`.
-        """
-        worst, limit = 0, "with no price limit"
+        """Add an order for a signed change. The other arguments are those of `TradeTerms`."""
+        refuse_tight_limit(market, worst_e8, buys=change > 0)
+        limit = f"no worse than {dollars(worst_e8 // 100)}" if worst_e8 else "with no price limit"
         if slippage_ppm is not None:
-            worst = market.worst_price(slippage_ppm, buys=buys)
-            refuse_tight_limit(market, worst, buys=buys)
-            limit = f"and no worse than {dollars(worst // 100)}"
-            if closed:
-                limit = f"and at most {rate_text(slippage_ppm)} worse than when it is sent"
-        text = (
-            f"{market.describe(size, close)} on chain {market.chain.id} at about"
-            f" {dollars(market.price_e8 // 100)}, {limit}"
-        )
+            limit = f"at most {rate_text(slippage_ppm)} worse than when it is sent"
+        fill = expected_fill(self.connection, market, change)
+        price = f" at about {dollars(fill.price_e8 // 100)}" if fill.source == "exchanges" else ""
+        text = f"{market.describe(change, close)} on chain {market.chain.id}{price}, {limit}"
         text += f", with {triggers}" if triggers.sets_any else ""
         text += ", once the pending orders are filled" if follows_orders else ""
-        venue = market.chain, market.name, market.price_e8
-        if close and (warning := close_warning(self.connection, *venue)):
-            if not worst:
-                raise RefusedError(warning, remedy="wait, or accept it with a maximum slippage")
-            self.warn(f"FEEDS DISAGREE: {warning}")
-        if close:
-            self.warn(stop_warning(self.connection, market.chain, market.name))
-        if self.check and not close:
-            inputs = read_statement(self.connection)
-            credit = order_credit.credit_for(self.connection, inputs, market, size, closed)
-            self.warn(credit.warning if credit else "")
-            self.warn(credit.delay if credit else "")
         terms = TradeTerms(
             market=market.name,
-            size=Units(size),
+            size=Units(abs(change) if close else change),
             close=close,
-            worst_e8=worst,
+            worst_e8=worst_e8,
             stop_e8=triggers.stop_e8,
             take_e8=triggers.take_e8,
             keeps_triggers=keeps_triggers or None,
             follows_orders=follows_orders or None,
-            slippage_ppm=slippage_ppm if closed else None,
+            slippage_ppm=slippage_ppm,
         )
         self.steps.append(planned_step("trade", market.chain.id, text, terms))
-        self.fees_uusd += market.fees(size)
+        self.fees_uusd += replace(market, price_e8=fill.price_e8).fees(change)
 
-    def _add_close(self, market: Market, change: int, slippage_ppm: int | None) -> None:
-        """Add a close. A venue accepts only the filled size, so the rest follows pending orders."""
-        at_once = min(abs(change), abs(read_position(self.connection, market).filled))
-        for size, follows in ((at_once, False), (abs(change) - at_once, True)):
-            if size:
-                self._add_trade(
-                    market, size, slippage_ppm, buys=change > 0, close=True, follows_orders=follows
-                )
+    def _warn_of_close(self, market: Market, *, is_limited: bool) -> None:
+        """Name a feed that would give a close a bad price, or a late one."""
+        if warning := close_warning(self.connection, market.chain, market.name, market.price_e8):
+            if not is_limited:
+                raise RefusedError(warning, remedy="wait, or accept it with a maximum slippage")
+            self.warn(f"FEEDS DISAGREE: {warning}")
+        self.warn(stop_warning(self.connection, market.chain, market.name))
+
+    def _warn_of_credit(self, market: Market, size: int, closed: int = 0) -> None:
+        """Name what an opening's credit waits for. An earlier step closes the size `closed`."""
+        if not self.check:
+            return
+        if credit := order_credit.credit_for(self.connection, self.statement, market, size, closed):
+            self.warn(credit.warning)
+            self.warn(credit.delay)
 
     def _cheapest(self, markets: list[Market], size: int) -> Market:
         """Return the usable venue with the lowest sum of fees, gas, price and a day's holding."""
@@ -239,8 +229,8 @@ class PositionPlanner(PlanBuilder):
         newest.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
         room = pool_room(connection, market, 1 if size > 0 else -1)
         if room is not None and abs(size) > room:
-            most = f"{format_units(room, market.decimals)} {market.name}"
+            most = largest_opening(connection, self.statement, market, 1 if size > 0 else -1)
             raise RefusedError(
                 "its liquidity pool cannot cover the position",
-                remedy=f"it covers at most {most}" if room else "",
+                remedy=f"order at most {offer_text(most, market.decimals)}" if most else "",
             )

@@ -1,12 +1,11 @@
 """Show what an order would cost, where it would leave the account, and how long it would take."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from keeper.common.amounts import dollars
 from keeper.common.errors import LocalError
 from keeper.common.legs import Leg
-from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol
 from keeper.settings.waits import DECISION_S, wait_text
 from keeper.snapshot.queries.outcomes import RequestKind
@@ -58,10 +57,12 @@ class OrderPreview:
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
         trigger_notes: the warnings and notes on the account's stop losses and take profits.
         pending: the account's pending trades that these figures count as filled.
-        expected_price_e8: the price that the order would get now, with its impact.
+        expected_price_e8: the price that the order would get now, with its impact. It is None
+            unless the exchanges give it. The other figures then assume `price_e8`.
         impact_uusd: what the impact costs. It grows with the size, and with the same side's
             trades at this venue in the last minute.
-        price_source: "exchanges" if a keeper reports that members read enough, or else "feed".
+        price_source: "exchanges" if a keeper reports that members read enough, "none" while they
+            give no quote, or else "feed", whose next round gives the price.
         price_note: why the order may get no quote, or why no keeper confirms the price.
     """
 
@@ -83,7 +84,7 @@ class OrderPreview:
     discount_uusd: int = 0
     trigger_notes: tuple[str, ...] = ()
     pending: tuple[PendingTrade, ...] = ()
-    expected_price_e8: int = 0
+    expected_price_e8: int | None = None
     impact_uusd: int = 0
     price_source: PriceSource = "feed"
     price_note: str = ""
@@ -110,54 +111,29 @@ class OrderPreview:
         return f"{self}; {self.rates}" if self.rates else str(self)
 
     def _price_text(self) -> str:
-        text = f"its expected price is {dollars(self.expected_price_e8 // 100)}"
-        if self.price_source == "feed":
-            return f"{text}, from the feed"
-        return f"{text}, from the exchanges, with an impact of {dollars(self.impact_uusd)}"
+        if self.expected_price_e8 is None:
+            price = "is unknown" if self.price_source == "none" else "is the feed's next one"
+            return f"its price {price}, and these figures assume {dollars(self.price_e8 // 100)}"
+        return (
+            f"its expected price is {dollars(self.expected_price_e8 // 100)}, from the exchanges,"
+            f" with an impact of {dollars(self.impact_uusd)}"
+        )
+
+
+def opening_text(
+    connection: Connection, market: Market, size: int, read: Callable[[], Statement] | None
+) -> str:
+    """Return an opening's preview by the statement that `read` gives, or else only its rates."""
+    try:
+        if read:
+            return preview_order(connection, read(), market, size, close=False).with_rates()
+        pools = read_pools(connection.spec.id, connection.api)
+        return str(quote_order(connection, market, size, pools))
+    except LocalError as error:  # the order itself reports a cause that prevents it
+        return f"warning: there is no preview: {error.what}"
 
 
 def preview_order(
-    connection: Connection,
-    market: Market,
-    size: int,
-    *,
-    close: bool,
-    statement: Statement | None = None,
-) -> OrderPreview:
-    """Return the preview of an order, whose arguments are those of `perps.place_order`.
-
-    `statement` is the account's, if the caller has just read it.
-
-    Raises:
-        RefusedError: the order does not fit the position.
-    """
-    return _preview(connection, statement or read_statement(connection), market, size, close=close)
-
-
-def report_opening(
-    connection: Connection, market: Market, size: int, *, check: bool
-) -> Statement | None:
-    """Report an opening's preview, or without `check` its rates. Return any statement read."""
-    statement = None
-    try:
-        if check:
-            statement = read_statement(connection)
-            text = _preview(connection, statement, market, size, close=False).with_rates()
-        else:
-            pools = read_pools(connection.spec.id, connection.api)
-            text = str(quote_order(connection, market, size, pools))
-    except LocalError as error:  # the order itself reports a cause that prevents it
-        text = f"warning: there is no preview: {error.what}"
-    connection.progress(printable(text))
-    return statement
-
-
-def preview_reversal(connection: Connection, market: Market, held: int, size: int) -> OrderPreview:
-    """Return the preview of a close of the signed size `held`, and then an opening of `size`."""
-    return _preview(connection, read_statement(connection), market, size, close=False, closed=held)
-
-
-def _preview(
     connection: Connection,
     inputs: Statement,
     market: Market,
@@ -166,6 +142,13 @@ def _preview(
     close: bool,
     closed: int = 0,
 ) -> OrderPreview:
+    """Return the preview of an order, whose size is that of `perps.place_order`.
+
+    A reversal first closes the signed size `closed`.
+
+    Raises:
+        RefusedError: the order does not fit the position.
+    """
     chain = market.chain
     name = symbol(market.name)
     elsewhere = (trade for trade in inputs.state.pending if trade.chain != chain.id)
@@ -191,10 +174,12 @@ def _preview(
         needs_their_fill = bool(credit)
         closed = held.size if closed else 0
     orders = [order for order in (-closed, size) if order]
-    fees = sum(map(market.fees, orders))
     owed = sum(max(0, -leg.quote) for leg in inputs.legs if not leg.size)
     fill = expected_fill(connection, market, sum(orders))
     filled = replace(market, price_e8=fill.price_e8)
+    fees = sum(map(filled.fees, orders))
+    if 0 < abs(inputs.position(chain.id, market.name).size) < abs(size if close else closed):
+        fees += market.fill_fee or 0  # a second order closes the pending addition
     loss = fees - _result(filled, held, -size if close else closed)
     size = sum(orders)
     # Before contract version 7, the orders in a queue wait for their prices at the same time.
@@ -226,7 +211,7 @@ def _preview(
         payment=payment_text(inputs),
         discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),
         pending=tuple(trade for trade in inputs.state.pending if trade not in left),
-        expected_price_e8=fill.price_e8,
+        expected_price_e8=fill.price_e8 if fill.source == "exchanges" else None,
         impact_uusd=fill.impact_uusd,
         price_source=fill.source,
         price_note=fill.note,

@@ -1,4 +1,4 @@
-"""Plan deliveries, cross-chain orders and withdrawals.
+"""Plan deliveries and cross-chain orders.
 
 In a cross-chain order, the trader locks tokens in the `Intents` contract (the settler), and a third
 party (the filler) delivers on the other chain.
@@ -10,7 +10,6 @@ from eth_utils.address import to_checksum_address
 
 from keeper.common.amounts import (
     DOLLAR_TOKENS,
-    dollars,
     parse_units,
     without_dollar_sign,
 )
@@ -18,7 +17,6 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ceil_div, ppm_ceil, symbol_text
 from keeper.contracts.order import OrderTerms
 from keeper.settings.network import ChainSpec, Token
-from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.reader import LOG_SPAN, find_token
 from keeper.trader.connection.receiver import (
     check_order_payment,
@@ -35,16 +33,12 @@ from keeper.trader.intents.steps import (
 from keeper.trader.intents.transfers.choice import BEST, KEEPERS
 from keeper.trader.intents.transfers.lanes import TransferPricer
 from keeper.trader.intents.transfers.routing import (
-    MAX_FILL_UUSD,
     PricedRoute,
     TransferRouter,
 )
-from keeper.trader.intents.withdrawal_parts import plan_withdrawal
 from keeper.trader.plans.builder import PlanBuilder
 from keeper.trader.vault import balances as vault
 from keeper.trader.vault import settler
-from keeper.trader.vault.cash_out import withdrawable
-from keeper.trader.venue.trigger_review import danger_texts
 
 MIN_WITHIN_S, MAX_WITHIN_S = 10, 30 * 86_400
 """An order's deadline. The upper bound catches a timestamp that was given as a duration."""
@@ -127,9 +121,16 @@ class TransferPlanner(PlanBuilder):
         if fee and self.preference.via not in (BEST, KEEPERS):
             raise ConfigError("a bridge sets its own fee", where="--fee", remedy="leave it out")
         return TransferRouter(
-            self._pricer, self.preference, destination, token, recipient, within_s,
-            partial(self._order_input, token, destination, fee), self.notes,
-        )  # fmt: skip
+            self._pricer,
+            self.preference,
+            destination,
+            token,
+            recipient,
+            within_s,
+            partial(self._order_input, token, destination, fee),
+            self.notes,
+            is_fee_given=bool(fee),
+        )
 
     def _can_pay_from(self, chain: ChainSpec) -> bool:
         return self.preference.via != KEEPERS or bool(chain.contract("Intents"))
@@ -142,7 +143,9 @@ class TransferPlanner(PlanBuilder):
             check_payment(self.connection, wallet, router.destination.id)
             if router.recipient == self.connection.account:
                 check_wallet_exists(self.connection)
-            self.steps += router.bridge_steps(*route.bridge, amount, route.max_input)
+            self.steps += router.bridge_steps(
+                *route.bridge, amount, route.max_input, route.takes_all
+            )
             return
         offered, requested = (
             (router.token_on(route.origin), route.max_input),
@@ -186,7 +189,7 @@ class TransferPlanner(PlanBuilder):
         # With a vault, the recipient is a margin account, and otherwise a padded address.
         recipient = order.recipient if any(order.vault) else order.recipient[12:]
         return self._finish(
-            "deliver", f"deliver to {_name(recipient)} on chain {order.destination_chain}"
+            "deliver", f"deliver to {recipient_name(recipient)} on chain {order.destination_chain}"
         )
 
     def deliver(
@@ -204,11 +207,8 @@ class TransferPlanner(PlanBuilder):
         output_token = connection.token(destination, name)
         name = symbol_text(output_token.asset)
         units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
-        origins = [source] if source else [
-            chain
-            for chain in connection.chains
-            if chain != destination and self._can_pay_from(chain) and find_token(chain, name)
-        ]  # fmt: skip
+        others = (at for at in connection.chains if at != destination and self._can_pay_from(at))
+        origins = [source] if source else [at for at in others if find_token(at, name)]
         if not origins:
             raise ConfigError(f"no other chain has {name} and a settler")
         router = self._router(destination, output_token, recipient, within_s, fee)
@@ -222,89 +222,13 @@ class TransferPlanner(PlanBuilder):
         self._add_transfer(router, route, units)
         amount_text = vault.amount_text(units, output_token)
         return self._finish(
-            "deliver", f"deliver {amount_text} to {_name(recipient)} on chain {destination.id}"
+            "deliver",
+            f"deliver {amount_text} to {recipient_name(recipient)} on chain {destination.id}",
         )
 
-    def withdraw(
-        self, amount: str, name: str, destination: ChainSpec, to: bytes, within_s: int, fee: str
-    ) -> TraderIntent:
-        """Plan a withdrawal: from the destination's vault first, then from the others.
 
-        The amount "all" is that of the destination's vault.
-        """
-        connection = self.connection
-        output_token = connection.token(destination, name)
-        name = symbol_text(output_token.asset)
-        if is_all := amount.strip().lower() == "all":
-            units, note = withdrawable(connection, destination, output_token)
-            self.notes += filter(None, [note])
-        else:
-            units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
-        router = self._router(destination, output_token, to, within_s, fee)
-        funds = {
-            chain.id: vault.largest_balance(connection, chain, token)[0]
-            for chain in connection.chains
-            if (chain == destination or self._can_pay_from(chain))
-            and (token := find_token(chain, name))
-        }
-        local = min(units, funds.pop(destination.id))
-        parts = [self._add_withdrawal(destination, name, local, to, is_all)] if local else []
-        self.notes += [
-            f"the {name} on chain {chain} stays in the account"
-            for chain, balance in funds.items()
-            if balance and is_all
-        ]
-        transfers, causes = router.collect(units - local, funds)
-        for route, part in transfers:
-            origin = connection.chain(route.origin)
-            parts.append(self._add_withdrawal(origin, name, route.max_input, connection.owner))
-            self._add_transfer(router, route, part)
-            if not route.bridge and self._pricer.value(part, output_token) > MAX_FILL_UUSD:
-                self.warn(
-                    f"by default, keepers fill at most {dollars(MAX_FILL_UUSD)}, so the order may"
-                    f" be refunded to your wallet on chain {origin.id}; try --via best"
-                )
-        if (covered := local + sum(part for _, part in transfers)) < units:
-            if causes:
-                raise RefusedError("; ".join(causes))
-            raise RefusedError(
-                f"after fees, the account's {name} on all chains covers only"
-                f" {vault.amount_text(covered, output_token)}",
-                remedy="withdraw at most this amount",
-            )
-        self.notes += causes
-        lowered = []
-        after = vault.after_withdrawals(connection, parts)
-        for danger in danger_texts(after.after_requests()):
-            self.warn(danger)
-        for venue in vault.credits_to_lower(connection, after, check=self.check):
-            self.notes.append(f"unused credit on chain {venue} is given back first")
-            lowered += [venue, parts[0][0].id]
-        if lowered:
-            first_s = max(waits_on(connection, chain).close_to_cash_s for chain in lowered)
-            self.steps[0].expected_s += first_s - waits_on(connection, parts[0][0].id).decision_s
-        amount_text = vault.amount_text(units, output_token)
-        return self._finish(
-            "withdraw", f"withdraw {amount_text} to {_name(to)} on chain {destination.id}"
-        )
-
-    def _add_withdrawal(
-        self, chain: ChainSpec, name: str, amount: int, receiver: bytes, is_all: bool = False
-    ) -> tuple[ChainSpec, Token, int]:
-        token = self.connection.token(chain, name)
-        check_payment(self.connection, receiver, chain.id)
-        text = (
-            f"withdraw {vault.amount_text(amount, token)} from the vault on chain {chain.id}"
-            f" to {'your wallet' if receiver == self.connection.owner else _name(receiver)}"
-        )
-        plan = plan_withdrawal(self.connection, chain, token, amount, receiver, text, is_all=is_all)
-        self.steps.append(plan.step)
-        self.warn(plan.caution)
-        self.notes += plan.notes
-        return chain, token, amount
-
-
-def _name(recipient: bytes) -> str:
+def recipient_name(recipient: bytes) -> str:
+    """Return an address or a margin account in words."""
     return (
         f"account {hex_of(recipient)}" if len(recipient) == 32 else to_checksum_address(recipient)
     )

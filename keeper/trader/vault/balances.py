@@ -4,14 +4,12 @@ An upgrade adds a successor vault, so a chain can have several. An owner can hav
 accounts, and `connection.index` is the number of the one in use.
 """
 
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import encode_call, topic
@@ -23,6 +21,7 @@ from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.dust import DUST_UUSD
 from keeper.snapshot.queries.outcomes import Refusal, RequestKind
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
+from keeper.trader.account.figure_text import offer_text
 from keeper.trader.account.newest import vaults
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.statement import Missing, Statement, read_statement
@@ -64,8 +63,9 @@ def check_wallet(connection: Connection, chain: ChainSpec, token: Token, amount:
     """
     balance = connection.token_balance(chain.id, token)
     if balance < amount:
+        held = f"{offer_text(balance, token.decimals)} {symbol_text(token.asset)}"
         raise RefusedError(
-            f"the wallet holds {amount_text(balance, token)}, not {amount_text(amount, token)}",
+            f"the wallet holds {held}, not {amount_text(amount, token)}",
             where=f"chain {chain.id}",
             remedy=f"fund {to_checksum_address(connection.owner)}; on a devnet, run"
             " `keeper devnet fund ADDRESS`",
@@ -114,23 +114,6 @@ def largest_balance(connection: Connection, chain: ChainSpec, token: Token) -> t
     )
 
 
-def whole_balance(connection: Connection, chain: ChainSpec, token: Token) -> int:
-    """Return the account's balance of a token on a chain.
-
-    Raises:
-        RefusedError: it is zero, or it is spread over vaults and needs several withdrawals.
-    """
-    arguments = ("Vault", "balance_of", connection.account, token.address)
-    read = (connection.read(chain.id, vault, *arguments) for vault in vaults(connection, chain))
-    balances = [int(balance) for (balance,) in read if balance]
-    if not balances:
-        raise RefusedError(f"the account has no {symbol_text(token.asset)} on chain {chain.id}")
-    if len(balances) > 1:
-        parts = " and ".join(amount_text(amount, token) for amount in balances)
-        raise RefusedError("the balance is in several vaults", remedy=f"withdraw {parts} in turn")
-    return balances[0]
-
-
 def holds_only_dust(statement: Statement) -> bool:
     """Return whether the rules ignore the account, because each of its balances is too small."""
     if Missing.COINS in statement.unknown:
@@ -141,22 +124,18 @@ def holds_only_dust(statement: Statement) -> bool:
     return has_only_balances and all(value is not None and value < least for value in values)
 
 
-def after_withdrawals(
-    connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]]
-) -> Statement:
-    """Read the account, and return it as it would be after some withdrawals.
+def after_withdrawal(statement: Statement, chain: ChainId, token: Token, amount: int) -> Statement:
+    """Return a statement as it would be after a withdrawal from a chain's largest balance.
 
-    Its requests are those that keepers serve before these.
+    Its requests are those that keepers serve before this one.
     """
-    statement = read_statement(connection)
-    for chain, token, amount in parts:
-        vault = largest_balance(connection, chain, token)[1]
-        statement = statement.without(chain.id, vault, token.asset, amount)
-    replaced = {(chain.id, symbol_text(token.asset)) for chain, token, _ in parts}
+    balances = statement.balances(chain, symbol_text(token.asset))
+    if leg := max(balances, key=lambda leg: leg.size, default=None):
+        statement = statement.without(chain, leg.venue, token.asset, amount)
     earlier = tuple(
         request
         for request in statement.requests
-        if (request.chain, request.token) not in replaced
+        if (request.chain, request.token) != (chain, symbol_text(token.asset))
         and (
             request.kind is not RequestKind.WITHDRAW or request.reason in (None, Refusal.NOT_FINAL)
         )
@@ -164,42 +143,52 @@ def after_withdrawals(
     return replace(statement, requests=earlier)
 
 
-def credits_to_lower(
-    connection: Connection, inputs: Statement, *, check: bool
-) -> dict[ChainId, int]:
-    """Return the lower credit limits that withdrawals need; keepers count a credit as fully used.
+def accepted_amount(statement: Statement, chain: ChainId, token: Token) -> int:
+    """Return the largest withdrawal that is not refused. An unknown margin refuses none."""
+    if Missing.COINS in statement.unknown or statement.margin() is None:
+        balances = statement.balances(chain, symbol_text(token.asset))
+        return max((leg.size for leg in balances), default=0)
+    return statement.free_tokens(chain, token.asset, move_ppm=0)
 
-    `inputs` is the result of `after_withdrawals`.
 
-    Raises:
-        RefusedError: with `check`, the positions need the collateral even then, or it is dust.
-    """
-    # `inputs.credits` maps (chain, venue) to a credit limit, and `shortfall` returns the µUSD of
-    # collateral that such limits lack.
-    if check and holds_only_dust(inputs):
+def needed_text(statement: Statement) -> str:
+    """Name what keeps collateral in an account."""
+    served = statement.after_requests({RequestKind.LEND, RequestKind.WITHDRAW})
+    needs = ["the open positions"] if statement.state.positions else ["unsettled losses and fees"]
+    needs += ["a pending loan or withdrawal"] if served.legs != statement.legs else []
+    return " and ".join(needs)
+
+
+def too_much(cause: str, most: int, token: Token) -> RefusedError:
+    """Return the refusal of an amount, with the most that is accepted."""
+    offer = f"{offer_text(most, token.decimals)} {symbol_text(token.asset)}"
+    return RefusedError(cause, remedy=f"withdraw at most {offer}" if most else "")
+
+
+def refuse_dust(statement: Statement) -> None:
+    """Raise `RefusedError` if keepers would ignore the account."""
+    if holds_only_dust(statement):
         raise RefusedError(DUST, remedy="`keeper trade account exit` pays any amount")
-    served = inputs.after_requests({RequestKind.LEND, RequestKind.WITHDRAW})
-    if not served.shortfall(inputs.credits):
+
+
+def check_withdrawal(statement: Statement, chain: ChainId, token: Token, amount: int) -> None:
+    """Raise `RefusedError` if keepers would not release an amount that the vault holds."""
+    refuse_dust(statement)
+    if amount > accepted_amount(statement, chain, token):
+        most = statement.withdrawable(chain, token.asset)
+        cause = f"{needed_text(statement)} need {'some' if most else 'all'} of this collateral"
+        raise too_much(cause, most, token)
+
+
+def credits_to_lower(after: Statement) -> dict[ChainId, int]:
+    """Return the lower limits that withdrawals need, because keepers count a credit as fully used.
+
+    `after` is the result of `after_withdrawal`.
+    """
+    served = after.after_requests({RequestKind.LEND, RequestKind.WITHDRAW})
+    if not served.shortfall(after.credits):
         return {}
-    lowered = without_unused(served, inputs.credits)
-    limits = {**inputs.credits, **lowered}
-    if check and (missing := served.missing(limits)):
-        if not inputs.missing(limits):
-            raise RefusedError(
-                f"after a pending loan or withdrawal, the account needs about {dollars(missing)} of"
-                " this collateral",
-                remedy="withdraw that much less, or close positions first",
-            )
-        if not inputs.state.positions:
-            raise RefusedError(
-                f"unsettled losses and fees need about {dollars(missing)} of this collateral",
-                remedy="withdraw that much less, or use `keeper trade account withdraw all`",
-            )
-        raise RefusedError(
-            f"the open positions need about {dollars(missing)} of this collateral",
-            remedy="withdraw that much less, or close positions first",
-        )
-    return {place[0]: limit for place, limit in lowered.items()}
+    return {place[0]: limit for place, limit in without_unused(served, after.credits).items()}
 
 
 def above_limit(
@@ -243,11 +232,13 @@ def request_withdrawal(
         raise above_limit(connection, chain, token, amount, largest, to)
     if delay := delay_text(limits, amount, limits.waits.decision_s):
         connection.progress(f"warning: {delay}")
-    after = after_withdrawals(connection, [(chain, token, amount)])
-    lowered = credits_to_lower(connection, after, check=check)
+    statement = read_statement(connection)
+    if check:
+        check_withdrawal(statement, chain.id, token, amount)
+    after = after_withdrawal(statement, chain.id, token, amount)
     for danger in danger_texts(after.after_requests()):
         connection.progress(f"warning: {danger}")
-    for venue, limit in lowered.items():
+    for venue, limit in credits_to_lower(after).items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
         lower_credit(connection, connection.chain(venue), limit)
     data = withdrawal_data(connection, token, amount, to)

@@ -5,6 +5,7 @@ The vault shows whether a request is open, however old it is. Only its event has
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
 from keeper.chain.port import Log
 from keeper.common.abi import word
@@ -41,7 +42,9 @@ def unpaid_withdrawals(
         if not nonce:
             continue
         for token in chain.tokens:
-            if vault.has_open_request(connection, chain, address, token):
+            is_open = partial(vault.has_open_request, connection, chain, address, token)
+            # No request opens without a new nonce.
+            if connection.seldom(("open", chain.id, address, token, nonce), is_open) and is_open():
                 yield from _OpenRequest(logs, statement, chain, address, token).explained()
         held = tuple(leg for leg in statement.newest.legs if leg.key[:2] == (chain.id, address))
         for release in polled_releases(logs, chain, address, (nonce, held)):

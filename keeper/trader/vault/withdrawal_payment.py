@@ -34,17 +34,6 @@ class WithdrawalEndedError(RefusedError):
     """A request was cancelled, or a queued payment has returned to the account."""
 
 
-def wait_for_payment(connection: Connection, withdrawal: vault.Withdrawal) -> vault.Withdrawal:
-    """Wait until the vault has paid a withdrawal, including any time in the vault's queue.
-
-    Raises:
-        BalanceTooLowError, AboveLimitError: it can no longer be paid, and has been ended.
-        RefusedError: something else has cancelled, replaced or stopped it.
-    """
-    _PaymentWatch(connection, withdrawal, lambda: None, wait=True).payment()
-    return replace(withdrawal, state="paid")
-
-
 def payment_time(
     connection: Connection,
     withdrawal: vault.Withdrawal,
@@ -53,9 +42,13 @@ def payment_time(
     wait: bool,
     extra_s: int = 0,
 ) -> int | None:
-    """Like `wait_for_payment`, but return the chain's time. Without `wait`, it may be None.
+    """Return the chain's time of a withdrawal's payment. Without `wait`, it may be None.
 
     `before_ending` is called before a request is cancelled or taken back. Without it, none is.
+
+    Raises:
+        BalanceTooLowError, AboveLimitError: it can no longer be paid, and has been ended.
+        RefusedError: something else has cancelled, replaced or stopped it.
     """
     payment = _PaymentWatch(connection, withdrawal, before_ending, wait=wait).payment(extra_s)
     if payment is None:
@@ -217,7 +210,7 @@ class _PaymentWatch:
         return vault.BalanceTooLowError(
             f"the balance fell to {left}, so the request was cancelled",
             where=f"chain {chain}",
-            remedy="fees or losses were settled meanwhile; withdraw at most this amount",
+            remedy="fees or losses were settled meanwhile; withdraw less, or all",
         )
 
     def _above_limit(self, *, is_queued: bool) -> RefusedError | None:

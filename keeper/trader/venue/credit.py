@@ -21,6 +21,7 @@ from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.queries.outcomes import Refusal, RequestKind
 from keeper.snapshot.reports.answers import answered_legs, is_priced
+from keeper.trader.account.figures import RESERVE_MOVE_PPM
 from keeper.trader.account.final_state import FinalValues
 from keeper.trader.account.newest import needed_credit, pending_orders, read_venue
 from keeper.trader.account.order_queue import OwnFills, wait_for_orders
@@ -86,6 +87,23 @@ def without_unused(statement: Statement, limits: Mapping[Place, int]) -> dict[Pl
     """Return a lower limit for each credit that positions and pending trades use only in part."""
     needed = {place: statement.newest.needed_credits.get(place, 0) for place in limits}
     return {place: limit for place, limit in needed.items() if limit < limits[place]}
+
+
+def credits_before_loan(statement: Statement, amount_uusd: int) -> dict[ChainId, int]:
+    """Return the lower limits without which keepers may refuse a loan."""
+    limits = statement.after_requests().credits
+    is_blocked = statement.lendable(RESERVE_MOVE_PPM, limits) < amount_uusd <= statement.lendable()
+    kept = {place: statement.kept_credits.get(place, 0) for place in limits if is_blocked}
+    return {place[0]: limit for place, limit in kept.items() if limit < limits[place]}
+
+
+def release_for_loan(connection: Connection, amount_uusd: int) -> None:
+    """Give back the unused credit that would block a loan. A failure is only reported."""
+    try:
+        for venue, limit in credits_before_loan(read_statement(connection), amount_uusd).items():
+            lower_credit(connection, connection.chain(venue), limit)
+    except FlowkeeperError as error:
+        connection.progress(f"warning: unused credit may block the loan: {error}")
 
 
 def unfinal_credits(inputs: Statement, chain: ChainId) -> list[int]:

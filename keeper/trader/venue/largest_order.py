@@ -64,4 +64,10 @@ def largest_opening(
     if (room := pool_room(connection, market, side)) is not None:
         bound = min(bound, room * (PPM - RESERVE_MOVE_PPM) // PPM)
     step = max(1, bound // PPM)  # `range` cannot hold every size of a token with 18 decimals
-    return step * bisect_left(range(step, bound + 1, step), True, key=is_short)
+    return rounded_size(step * bisect_left(range(step, bound + 1, step), True, key=is_short))
+
+
+def rounded_size(size: int) -> int:
+    """Round a size down to four significant digits."""
+    step: int = 10 ** max(0, len(str(size)) - 4)
+    return size - size % step

@@ -246,14 +246,9 @@ def wait_for_fill(connection: Connection, trade: Trade, *, until_stalled: bool =
     if trade.state != "to be filled":
         return trade
     chain = connection.chain(trade.chain)
-    venue, account = connection.address(chain, "Perps"), connection.account
-    fills = connection.watch(chain.id, venue, (topic("Perps", "Filled"), account), trade.block)
-    own_fills = OwnFills(connection, chain)
+    logged, own_fills = _watch_fill(connection, trade), OwnFills(connection, chain)
 
-    def logged() -> bytes | None:
-        return next((log.data for log in fills() if unsigned(log.data, 0) == trade.number), None)
-
-    def filled() -> bytes | None:
+    def poll() -> bytes | None:
         data = logged()
         if data is None and (own_fills.fill_if_quoted() or own_fills.fill_if_skipped()):
             data = logged()
@@ -263,15 +258,37 @@ def wait_for_fill(connection: Connection, trade: Trade, *, until_stalled: bool =
 
     data = connection.wait(
         "the order's price and its fill",
-        filled,
+        poll,
         "the order stays pending; once it has a price, run `keeper trade account fill`",
         cause=lambda: own_fills.stall,
         backoff=0.02,  # a trader whose close is cancelled must learn that within seconds
         expected_s=expected_wait_s(connection, chain, trade.market),
     )
+    return _ended(trade, data)
+
+
+def filled(connection: Connection, trade: Trade) -> Trade | None:
+    """Like `wait_for_fill`, but return None at once while the order is pending."""
+    if trade.state != "to be filled":
+        return trade
+    data = _watch_fill(connection, trade)()
+    return None if data is None else _ended(trade, data)
+
+
+def _watch_fill(connection: Connection, trade: Trade) -> Callable[[], bytes | None]:
+    """Return a function that gives the data of an order's `Filled` event, once there is one."""
+    venue = connection.address(connection.chain(trade.chain), "Perps")
+    topics = topic("Perps", "Filled"), connection.account
+    fills = connection.watch(trade.chain, venue, topics, trade.block)
+    return lambda: next(
+        (log.data for log in fills() if unsigned(log.data, 0) == trade.number), None
+    )
+
+
+def _ended(trade: Trade, data: bytes) -> Trade:
     # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.
     if not signed(data, 2):
-        cause = refusal(data[128:160].rstrip(b"\0").decode(errors="replace"), chain.id)
+        cause = refusal(data[128:160].rstrip(b"\0").decode(errors="replace"), trade.chain)
         cause.what = f"the venue cancelled the order: {cause.what}"
         raise cause
     return replace(trade, state="filled", size=signed(data, 2), price_e8=unsigned(data, 3))

@@ -6,20 +6,23 @@ Safety     `completed` implies the effect, no healthy position is reduced, no or
            credit cannot cover, and a reached trigger closes its own position once (stops.py)
 Recovery   deposits and closes work without keepers, and the life ends in cash
 Advice     every request ends in its effect, or in a stated reason
-Sum        the history adds up to the wallet, and its borrowing fee is the ledger's
+Sum        the history and its file add up to the wallet, and its borrowing fee is the ledger's
+Offer      each offered amount is accepted (offers.py), and a preview's fee is the charged one
 """
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from fractions import Fraction
 from typing import Any
 from unittest.mock import patch
 
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts import encode_call
 from keeper.contracts.records.events import GIVEN_TOPIC, signed
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.perps import (
@@ -40,6 +43,7 @@ from tests.support.trader_lives.world import DECIMALS, MARKET, SECOND_MARKET, VE
 
 HEALTH_TOLERANCE = 0.01
 SUM_TOLERANCE_UUSD = PPM
+FEE_TOLERANCE_UUSD = 100
 PRICE_TOLERANCE = 0.002
 """Of the WETH that has paid or was paid: the client values it at a feed's price of that time."""
 PAYMENT_S = range(0, 61, 4)
@@ -47,9 +51,8 @@ PAYMENT_S = range(0, 61, 4)
 UNKNOWN_KEYS = ("unknown", "cover_unknown", "keepers_health_unknown", "unread_chains")
 _CENTS = {"USDC": 10**4, "WETH": 10**13}
 """The budget of a `protect` that is only asked for its verdict. Such a deposit is no change."""
-_ABOUT_TRIGGERS = re.compile("stop loss|take profit|the stops")
+_NO_EXCUSE = re.compile("stop loss|take profit|the stops|To restore|account owes|have stopped")
 """Such a warning does not excuse a wrong health."""
-"""A command that times out with this reason leaves its intent open."""
 _TRANSFER = keccak(b"Transfer(address,address,uint256)")
 
 
@@ -66,6 +69,11 @@ class LifeOutcome:
     """The largest relative difference among them."""
     requests: int = 0
     trigger_fills: int = 0
+    offer_rounds: int = 0
+    offers: int = 0
+    """The offered amounts that were sent back."""
+    fees: int = 0
+    """The previews whose fee was compared with the charged one."""
     cpu_s: float = 0
 
 
@@ -279,7 +287,7 @@ class Checker:
         """Judge `show` for an account whose changes are final."""
         unknown = {key: shown[key] for key in UNKNOWN_KEYS if shown.get(key)}
         conducts = {url.conduct for url in self._world.urls}
-        warnings = [text for text in shown["warnings"] if not _ABOUT_TRIGGERS.search(text)]
+        warnings = [text for text in shown["warnings"] if not _NO_EXCUSE.search(text)]
         if conducts == {"honest"} and self._world.member.process:
             self.require(not unknown, "Truth", f"two keepers answer, but show says {unknown}")
         elif unknown or (warnings and conducts - {"honest", "absent"}):
@@ -294,6 +302,33 @@ class Checker:
         has_ended = attempt.state in ("completed", "refused", "failed", "refunded")
         is_explained = attempt.state == "completed" or attempt.reason
         self.require(has_ended and is_explained, "Advice", f"no effect and no reason: {attempt}")
+        if attempt.preview and attempt.intent and attempt.state == "completed":
+            self._check_fee(attempt.preview, [step.result for step in attempt.intent.steps])
+
+    def _check_fee(self, preview: Mapping[str, Any], results: Sequence[Mapping[str, Any]]) -> None:
+        """Require the preview's fee of the orders' fills, apart from a change of the price."""
+        chain, venue = (
+            self._world.chains[preview["chain"]],
+            self._contract(preview["chain"], "Perps"),
+        )
+        numbers = {result.get("number") for result in results}
+        logs = chain.logs(venue, FILLED_TOPIC, self._owner.account)
+        rows = (bytes.fromhex(log["data"][2:]) for log in logs)
+        sizes = [signed(row, 2) for row in rows if signed(row, 0) in numbers]
+        if sum(sizes) != preview["size"] or len(sizes) != len(results):
+            return  # other orders have changed the position since the preview
+        call = {
+            "to": hex_of(venue),
+            "data": hex_of(encode_call("Perps", "market", symbol(preview["market"]))),
+        }
+        terms = bytes.fromhex(chain.call("eth_call", call, "latest")[2:])
+        unit, fee_ppm = 10 ** (signed(terms, 3) + 2), signed(terms, 6)
+        price_e8 = preview["expected_price_e8"] or preview["price_e8"]
+        charged = sum(abs(size) for size in sizes) * price_e8 // unit * fee_ppm // PPM
+        charged += len(sizes) * chain.read(venue, "fill_fee()")
+        self.outcome.fees += 1
+        evidence = f"the preview's fee is {preview['fees_uusd']} µUSD, and the venue's {charged}"
+        self.require(abs(charged - preview["fees_uusd"]) <= FEE_TOLERANCE_UUSD, "Offer", evidence)
 
     def check_effect(self, attempt: Attempt, has_effect: object) -> None:
         """Judge a request that has returned."""
@@ -324,6 +359,29 @@ class Checker:
             true = self.balance(chain, token), self.minted[chain, token] - self.wallet(chain, token)
             evidence = f"the movements of {token} on chain {chain} give {listed}, not {true}"
             self.require(listed == true, "Sum", evidence)
+
+    def check_file(self, rows: Sequence[Mapping[str, str]], *, has_lent: bool) -> int:
+        """Require that the CSV file gives each wallet's change, and names each payment.
+
+        Returns:
+            The µUSD of the file's profit.
+        """
+
+        def total(column: str, chosen: Iterable[Mapping[str, str]], decimals: int = 6) -> int:
+            return sum(int(Fraction(row.get(column) or 0) * 10**decimals) for row in chosen)
+
+        for chain, token in self.places():
+            own = (row for row in rows if (row["chain"], row.get("token")) == (str(chain), token))
+            listed = total("wallet_change", own, DECIMALS[token])
+            true = self.wallet(chain, token) - self.minted[chain, token]
+            evidence = f"the file changes the {token} on chain {chain} by {listed}, not {true}"
+            self.require(listed == true, "Sum", evidence)
+        for row in rows:
+            if row["kind"] in ("payment", "payout"):
+                is_named = row["note"] and (has_lent or "loan" not in row["note"])
+                self.require(is_named, "Sum", f"the file does not name what this was for: {row}")
+                self.note(f"{row['kind']} of {row['balance_change']} {row['token']}: {row['note']}")
+        return total("realised_usd", rows) - total("fee_usd", rows)
 
 
 def shown_profit(shown: Mapping[str, Any], history: Mapping[str, Any]) -> int | None:

@@ -16,6 +16,7 @@ from tests.support.bitcoin.daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
 from tests.support.trader_lives.feeds import MAX_DELAY_S, differing_feeds
 from tests.support.trader_lives.keeper_urls import Conduct
+from tests.support.trader_lives.offers import Offers
 from tests.support.trader_lives.owner import Attempt, Owner
 from tests.support.trader_lives.stops import Stops
 from tests.support.trader_lives.untidy import Untidy
@@ -109,6 +110,7 @@ class Life:
         self.checker = Checker(world, self.owner, outcome)
         self.triggers = Stops(world, owner, self.checker, start.seed, self.trade)
         self.watcher = Watcher(world, owner, self.checker)
+        self.offers = Offers(world, owner, self.checker)
         self.untidy = Untidy(self)
         self.home = self.random.choice((HUB, *VENUES))
         """The chain of the first deposits."""
@@ -146,6 +148,7 @@ class Life:
                 for action in ordered[:actions]:
                     self.checker.note(f"-- {action.__name__}")
                     await action()
+                    await self.offers.check()
                 self.checker.note("-- cash out")
                 await self.cash_out()
                 self._requests.cancel_scope.cancel()
@@ -223,10 +226,11 @@ class Life:
         await self._in_background(request)
 
     async def withdraw(self) -> None:
-        """Withdraw a part of the first collateral."""
+        """Withdraw a part of the first collateral, or in every third life the most of it."""
         token = self.random.choice(self.start.collateral)
         if token != "BTC":
-            await self._withdraw(self.home, token, self.random.choice(("10%", "25%")))
+            part = self.random.choice(("10%", "25%"))
+            await self._withdraw(self.home, token, part if self.start.seed % 3 else "all")
         elif (part := await self._satoshis() // 10) >= NETWORK.min_deposit:
             self.watcher.begin_request()
             await self.owner.withdraw_bitcoin(part)
@@ -382,6 +386,7 @@ class Life:
         is_comparable = await self._close_all()
         funding = checker.funding(sizes) - funding  # it stops when a market's only position closes
         for _ in range(MAX_ROUNDS):
+            await self.offers.check()
             await self.world.skip()
             if await self._left_usd() <= LEFT_OVER_USD and not checker.changes(unfinal=True):
                 break
@@ -392,10 +397,12 @@ class Life:
         await self.triggers.check_fills()
         if "movements" in history:
             checker.check_movements(history)
+        filed = checker.check_file(await self.owner.csv(), has_lent=self._has_lent)
         if "BTC" not in self.start.collateral:  # no EVM chain shows a payment in coins
             profit, in_ether = await checker.profit()
             total = shown_profit(await self.owner.show(), history)
             checker.check_amount("the profit at the end", total, profit, in_ether)
+            checker.check_amount("the profit in the file", filed, profit, in_ether)
             if is_comparable:
                 profit += funding + checker.borrowing_fees - fees  # they have accrued since
                 checker.check_amount("the profit before the close", shown, profit, in_ether)
@@ -428,7 +435,9 @@ class Life:
     async def _withdraw_all(self) -> None:
         for chain, token in self.checker.places():
             if self.checker.balance(chain, token):
-                await self._withdraw(chain, token, "100%")
+                holders = sum(bool(self.checker.balance(at, token)) for at in self.world.chains)
+                # Max would also take the other vaults' tokens, and the member fills no transfer.
+                await self._withdraw(chain, token, "100%" if holders == 1 else "all")
         if (satoshis := await self._satoshis()) >= 2 * NETWORK.min_deposit:
             shown = await self.owner.show()
             offered = sum(row["withdrawable"] for row in shown.get("coins", ()))

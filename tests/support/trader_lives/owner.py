@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from csv import DictReader
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -96,6 +97,24 @@ class Owner:
             return planned
 
         return await self.execute(attempt, plan)
+
+    async def preview(self, form: str, /, **fields: object) -> Attempt:
+        """Fill in one of the page's forms, and confirm nothing."""
+        attempt = Attempt({"form": form} | {key: str(value) for key, value in fields.items()})
+
+        def plan(client: Client) -> None:
+            try:
+                attempt.intent = msgspec.convert(attempt.form, AnyForm).plan(client)[0]
+            except FlowkeeperError as error:
+                attempt.error = str(error)
+
+        await self.use(plan)
+        return attempt
+
+    async def csv(self) -> list[dict[str, str]]:
+        """Return the rows of the history's file."""
+        text = await self.use(lambda client: client.history(1_000).csv())
+        return list(DictReader(text.splitlines()))
 
     async def execute(self, attempt: Attempt, plan: Callable[[Client], TraderIntent]) -> Attempt:
         """Plan and run an intent, and record its end in an attempt."""

@@ -11,11 +11,11 @@ from keeper.settings.waits import wait_text
 from keeper.snapshot.queries.objects import AccountRequest, CoinPayment
 from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader import MarginAccountState, PerpPosition, TradeHistory
-from keeper.trader.account.figure_text import dollars_down, health_text
+from keeper.trader.account.figure_text import dollars_down, health_text, offer_text
 from keeper.trader.account.figures import OPEN_STATES
 from keeper.trader.account.sealed import unknown_parts
 from keeper.trader.account.triggers import TRIGGER_NAMES
-from keeper.trader.history.fills import ProfitTotals
+from keeper.trader.notices import profit_text
 
 REFUSED_S = 7 * 86_400
 """The time for which a refused request is listed."""
@@ -31,9 +31,11 @@ def _price(price_e8: int | None) -> str:
 
 
 def _profit(position: PerpPosition) -> str:
-    if position.total_profit_uusd is None and position.net_profit_uusd is not None:
-        return f"{dollars(position.net_profit_uusd)} before the spread and the borrowing fee"
-    return _usd(position.total_profit_uusd)
+    if position.total_profit_uusd is not None:
+        return dollars(position.total_profit_uusd + position.spread_uusd)
+    if position.net_profit_uusd is not None:
+        return f"{dollars(position.net_profit_uusd)} before the borrowing fee"
+    return "unknown"
 
 
 def _health(ppm: int | None) -> str:
@@ -68,7 +70,7 @@ def print_state(state: MarginAccountState) -> None:
         for chain in state.unread_chains
     ]
     if state.total_profit_uusd is not None:
-        rows.append(("profit after all costs", dollars(state.total_profit_uusd)))
+        rows.append(("profit after all costs", profit_text(state)))
     elif state.positions and "debts" not in state.unknown:
         rows.append(("profit after all costs", f"unknown: {state.total_profit_unknown}"))
     rows += [("unknown", part) for part in unknown_parts(state.unknown)]
@@ -79,8 +81,8 @@ def print_state(state: MarginAccountState) -> None:
             balance.chain,
             balance.token,
             format_units(balance.deposited, balance.decimals),
-            "-" if balance in state.coins else format_units(balance.wallet, balance.decimals),
-            format_units(balance.withdrawable, balance.decimals),
+            "-" if balance in state.coins else offer_text(balance.wallet, balance.decimals),
+            offer_text(balance.withdrawable, balance.decimals),
         )
         for balance in (*state.balances, *state.coins)
     ]
@@ -197,13 +199,15 @@ def print_history(history: TradeHistory) -> None:
         )
         for entry in history.entries
     ]
+    if history.liquidation:
+        print_rows("Liquidation", [("the last one", history.liquidation)])
     if cells:
         print_table(("time", "chain", "event", "size", "price", "fee", "result"), cells, "History")
     movements = [
         (
             utc_time(row.time),
             row.chain,
-            f"{row.kind} ({row.note})" if row.note else row.kind,
+            f"{row.kind} ({detail})" if (detail := row.purpose or row.note) else row.kind,
             f"{format_units(row.amount, row.decimals)} {row.token}",
             dollars(row.discount_uusd) if row.discount_uusd else "-",
         )
@@ -212,24 +216,8 @@ def print_history(history: TradeHistory) -> None:
     if movements:
         print_table(("time", "chain", "movement", "amount", "discount"), movements, "Movements")
     if history.totals and (cells or history.totals.pools_uusd is not None):
-        print_rows("Profit without the open positions", _total_rows(history.totals))
+        print_rows("Profit without the open positions", history.totals.rows())
     elif cells and history.totals_unknown:
         print_rows("Profit without the open positions", [("unknown", history.totals_unknown)])
     if history.notes:
         print_rows("The history is incomplete", [("cause", note) for note in history.notes])
-
-
-def _total_rows(totals: ProfitTotals) -> list[tuple[str, str]]:
-    spread = f", after a spread of {dollars(totals.spread_uusd)}" if totals.spread_uusd else ""
-    rows = [("trades, after their fees", dollars(totals.trades_uusd) + spread)]
-    if totals.borrowing_fee_uusd is not None:
-        charges = " and keepers' charges for liquidations" if totals.may_include_charges else ""
-        prices = ", with price changes of the tokens that paid" if totals.discount_uusd else ""
-        rows.append((f"borrowing fee{charges}{prices}", dollars(-totals.borrowing_fee_uusd)))
-    if totals.expected_charges_uusd:
-        rows.append(("expected charges for liquidations", dollars(-totals.expected_charges_uusd)))
-    if totals.pools_uusd is not None:
-        rows.append(("loans, after the borrowing fee and any charges", dollars(totals.pools_uusd)))
-    if totals.discount_uusd:
-        rows.append(("discount on the tokens that paid", dollars(-totals.discount_uusd)))
-    return [*rows, ("total", dollars(totals.profit_uusd))]

@@ -34,14 +34,12 @@ from keeper.cli.common.trader import (
     open_client,
     with_client,
 )
-from keeper.cli.trade.intent.outcomes import Dry, confirm_and_run
+from keeper.cli.trade.intent.outcomes import Dry, confirm_and_run, print_intent
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
-from keeper.settings.waits import wait_text
 from keeper.trader import Client, TradeQuote
 from keeper.trader.connection.session import USDC
-from keeper.trader.connection.waits import waits_on
 from keeper.trader.vault.balances import amount_text
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
@@ -63,12 +61,14 @@ def deposit(
     amount: Annotated[str, typer.Argument(help="Whole tokens, such as 1000 or 0.5.")],
     chain: VaultChain,
     token: TokenName = USDC,
+    dry: Dry = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Deposit tokens on one chain. They secure positions on every chain."""
-    sent = client.deposit(amount, token, chain=chain)
-    final_s = waits_on(client.connection, client.connection.chain(chain).id).final_s
-    client.connection.progress(f"the deposit is final in {wait_text(final_s)}")
+    if dry:
+        print_intent(client.plan_deposit(amount, token, chain=chain), as_json)
+        return
+    sent = client.deposit(amount, token, chain=chain, preview=True)
     value = {"account": client.account, "transaction": sent, "state": "deposited"}
     print_value("Deposit", value, as_json=as_json)
 

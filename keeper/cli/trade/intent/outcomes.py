@@ -172,9 +172,9 @@ def withdraw(
 ) -> None:
     """Withdraw from your margin account to any chain, wherever the collateral is deposited.
 
-    The amount `all` is the balance of that chain's vault. A large amount is requested in parts,
-    and the plan shows their schedule. If no single request could pay it, --no-wait sends only
-    what is due, and `resume` continues.
+    The amount `all` is what can leave that chain's vault, and `max` the most that can arrive from
+    all vaults. A large amount is requested in parts, and the plan shows their schedule. If no
+    single request could pay it, --no-wait sends only what is due, and `resume` continues.
     """
     plan = client.plan_withdrawal(
         amount, token, chain=chain, to=to, within=within, fee=fee, via=via, trust=trust

@@ -6,6 +6,7 @@ and at blocks that the trader's endpoints have. statement.py limits what one ans
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Literal
 
 import msgspec
@@ -248,7 +249,8 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         if max(map(abs, (block.realised_uusd, block.credit_uusd, block.omitted_uusd))) > MAX_LEG:
             raise ValueError("a result or a credit is impossible")
     for chain in connection.chains:
-        _check_block(connection, blocks[chain.id])
+        check = partial(_check_block, connection, blocks[chain.id])
+        connection.seldom(("cut", sealed.keeper, chain.id), check)
     rows: dict[BalanceKey, CutBalance] = {
         (row.chain, read_address(row.vault), symbol(row.token)): row for row in answer.balances
     }

@@ -111,14 +111,11 @@ class BridgeStep:
             ) from None
         if isinstance(self._bridge, AttestedBridge):
             self._step.progress.max_claim_uusd = self._left_after_sending(offer)
+        sent = min(int(terms.max_input), offer.quote.capacity) if terms.all else offer.input_amount
         *_, call = self._bridge.sends(
-            crossing,
-            offer.input_amount,
-            connection.owner,
-            codec.data(terms.to),
-            offer.quote.terms,
+            crossing, sent, connection.owner, codec.data(terms.to), offer.quote.terms
         )
-        return ContractCall(call.to, call.data, value=call.value), offer.input_amount
+        return ContractCall(call.to, call.data, value=call.value), sent
 
     def _left_after_sending(self, offer: BridgeOffer) -> int:
         limit = self._step.terms.fee_uusd + self._step.terms.gas_uusd
@@ -174,6 +171,7 @@ class BridgeStep:
     def _arrive(self) -> None:
         arrived, destination = amount_text(self._amount, self._token), self._crossing.destination
         self._step.record.state = "done"
+        arrived = f"at least {arrived}" if self._step.terms.all else arrived
         self._step.progress.outcome = f"{arrived} arrived on chain {destination}"
 
     def _poll(self) -> bool | None:

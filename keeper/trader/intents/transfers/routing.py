@@ -18,7 +18,7 @@ from keeper.chain.gas_estimates import MARGIN_PPM, CallKind
 from keeper.common.amounts import dollars
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.units import ChainId, ceil_div, ppm_ceil, symbol_text
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol_text
 from keeper.settings.network import ChainSpec, Token
 from keeper.trader.connection import waits
 from keeper.trader.connection.errors import RefusedError
@@ -33,6 +33,9 @@ GAS_PRICE_RISE, RATE_RISE_PPM = 2, 1_250_000
 """The limits allow for gas at twice its price, also a relayer's, and a fee rate 25 % higher."""
 MAX_FILL_UUSD = 100_000 * 10**6
 """The default limit of the built-in filling policy for one order."""
+FEE_TOLERANCE_PPM = 100_000
+"""A fee follows the gas price. It gives way by this share of itself, so that an offered amount
+still fits its balance, and leaves no dust there."""
 _DEPOSIT_CALLS = CallKind.APPROVAL, CallKind.VAULT_TRANSFER
 
 
@@ -53,12 +56,14 @@ class PricedRoute:
         origin, max_input: the chain that pays, and the most tokens that may leave it.
         bridge: None for the keepers' fill.
         ranking: the routes that were compared, with this one first.
+        takes_all: whether `max_input` is all that the origin has.
     """
 
     origin: ChainId
     max_input: int
     bridge: tuple[NamedBridge, BridgeOffer] | None = None
     ranking: Sequence[RouteOption] = ()
+    takes_all: bool = False
 
 
 _Routes = dict[RouteOption, PricedRoute]
@@ -75,6 +80,7 @@ class TransferRouter:
         order_input: takes an amount and the origin's token. It returns the input of the keepers'
             order, and a warning if its fee is too low.
         notes: the plan's notes, to which the router adds.
+        is_fee_given: whether the trader has named the keepers' fee, which then stays as it is.
     """
 
     pricer: TransferPricer
@@ -85,6 +91,7 @@ class TransferRouter:
     within_s: int
     order_input: Callable[[int, Token], tuple[int, str]]
     notes: list[str]
+    is_fee_given: bool = False
 
     def __post_init__(self) -> None:
         via = self.preference.via
@@ -148,9 +155,12 @@ class TransferRouter:
             except RefusedError as error:
                 causes.append(error.what)
                 continue
-            if (excess := route.max_input - funds[origin]) > 0:  # the fee comes out of this part
+            fee = 0 if self.is_fee_given else route.max_input - part * unit_in // unit_out
+            excess, tolerance = route.max_input - funds[origin], fee * FEE_TOLERANCE_PPM // PPM
+            if excess > tolerance:  # the fee comes out of this part
                 part -= ceil_div(excess * unit_out, unit_in)
-                route = replace(route, max_input=funds[origin])
+            if excess >= -tolerance:
+                route = replace(route, max_input=funds[origin], takes_all=True)
             if part > 0:
                 transfers.append((route, part))
                 amount -= part
@@ -252,7 +262,7 @@ class TransferRouter:
         return option, PricedRoute(origin, min(max_input, balance or max_input), (named, offer))
 
     def bridge_steps(
-        self, named: NamedBridge, offer: BridgeOffer, amount: int, max_input: int
+        self, named: NamedBridge, offer: BridgeOffer, amount: int, max_input: int, takes_all: bool
     ) -> list[IntentStep]:
         """Return the steps of a transfer. Their terms have the limits `fee_uusd` and `gas_uusd`."""
         pricer, token, quote, bridge = self.pricer, self.token, offer.quote, named.bridge
@@ -283,6 +293,7 @@ class TransferRouter:
             bridge=named.section_name,
             mode=named.mode,
             section={key: value for key, value in named.section.items() if key != "api_key"},
+            all=(takes_all and self.recipient == pricer.connection.owner) or None,
         )
         steps = [planned_step("bridge", origin, text, terms)]
         steps[0].expected_s = offer.seconds

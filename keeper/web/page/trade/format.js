@@ -25,6 +25,9 @@ export const level = (ppm) =>
   ppm == null ? "" : ppm < 1.1e6 ? "act" : ppm < 1.5e6 ? "soon" : "fine";
 export const result = (uusd) =>
   html("span", uusd > 0 ? "fine" : uusd < 0 ? "act" : "", uusd > 0 && "+", usd(uusd));
+/** Return a position's profit without the spread, which only a close at a quiet feed pays. */
+export const profit = ({ total_profit_uusd: total, spread_uusd: spread, net_profit_uusd: net }) =>
+  total == null ? net : total + spread;
 export const side = (size) => html("b", size > 0 ? "fine" : "act", size > 0 ? "Long" : "Short");
 
 export const TRIGGERS = { stop: "Stop loss", take: "Take profit" };

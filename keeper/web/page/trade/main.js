@@ -1,16 +1,16 @@
 // Polls the command's state, passes it to each part of the page, and marks what is out of date.
-import { $, health, usd, usdDown, write } from "../common.js";
+import { $, health, usd, usdDown, vouch, write } from "../common.js";
 import { showActivity } from "./activity.js";
 import { showChart } from "./chart.js";
 import { level, nameChains, span, title } from "./format.js";
 import { showMap } from "./map.js";
-import { command, enter } from "./session.js";
+import { SILENCE, command, enter } from "./session.js";
 import { signNext } from "./signing.js";
 import { showTables } from "./tables.js";
 import { chosenMarket, showTicket } from "./ticket.js";
 import { showWarnings } from "./warnings.js";
 
-const POLL_MS = 1000;
+const POLL_MS = 500;
 const STALE_S = 15;
 const SLOW_STALE_S = 45; // the history and the pools are read less often
 const SIGNERS = { key: "Key", wallet: "Wallet", "": "Read only" };
@@ -58,21 +58,28 @@ function showFigures(account) {
   }
 }
 
+/** Return the page's state and its label. Only "live" has green. */
+function liveness() {
+  const account = state?.sections.account;
+  if (!account?.value) return ["connecting", "Connecting"];
+  if (!(age(account) <= STALE_S)) return ["stale", `Stale: ${span(age(account))} old`];
+  if (failure) return ["halted", "Offline"];
+  if (state.stopped_chains.length || account.error) return ["stale", "Stale"];
+  if (state.keepers_problem === null) return ["connecting", "Connecting"];
+  return state.keepers_problem ? ["halted", "Keepers not ready"] : ["live", "Live"];
+}
+
+function noteSilence() {
+  if (!document.hidden) failure ||= SILENCE;
+  showFreshness();
+}
+
 function showFreshness() {
-  const { account, history, pools, lags } = state?.sections ?? {};
-  const isOld = !(age(account) <= STALE_S);
-  const isStale = isOld || lags.value?.length > 0;
-  const status = !account?.value ? "connecting" : isStale ? "stale" : failure ? "halted" : "live";
+  const { account, history, pools } = state?.sections ?? {};
+  const [status, label] = liveness();
+  const isStale = status === "stale";
   document.body.dataset.state = status;
-  write(
-    $("#state"),
-    {
-      connecting: "Connecting",
-      live: "Live",
-      halted: "Offline",
-      stale: isOld ? `Stale: ${span(age(account))} old` : "Stale",
-    }[status],
-  );
+  write($("#state"), label);
   for (const id of ["#figures", "#map", "#positions", "#unfinalized"])
     $(id).dataset.stale = isStale;
   $("#unfinished").dataset.stale = Boolean(failure);
@@ -83,7 +90,11 @@ function showFreshness() {
     state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
   const priceError = prices?.error || market?.error;
   $("#chart").dataset.stale = Boolean(market?.error) || age(prices) > STALE_S;
-  showWarnings(state, [failure, priceError && `the price cannot be read: ${priceError}`]);
+  showWarnings(state, [
+    failure,
+    priceError && `the price cannot be read: ${priceError}`,
+    market?.stopped,
+  ]);
 }
 
 function show() {
@@ -116,10 +127,12 @@ async function poll() {
     state = await command("state");
     receivedAt = Date.now();
     failure = "";
+    vouch(liveness()[0] === "live", noteSilence);
     show();
     signNext(state);
   } catch (error) {
     failure = error.message;
+    vouch(false);
   }
   showFreshness();
 }

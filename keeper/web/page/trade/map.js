@@ -1,6 +1,6 @@
 // Draws which collateral secures what: each chain's vault, the one account, and each chain's venue.
 import { $, health, html, redraw, svg, usd, usdDown, write } from "../common.js";
-import { chainName, chainTag, colour, level, result, side, span, title, units } from "./format.js";
+import { chainName, chainTag, colour, level, profit, result, side, span, title, units } from "./format.js";
 
 const VAULT_EVENTS = ["deposit", "withdrawal"];
 const list = (rows) =>
@@ -65,7 +65,7 @@ function venue({ chain, pending_orders: orders }, account, pools) {
           html("b", {}, units(position.size, position.decimals)),
           ` ${position.market}`,
         ],
-        result(position.total_profit_uusd ?? position.net_profit_uusd),
+        result(profit(position)),
       ),
     );
   const pool = pools.find((listed) => listed.chain === chain);

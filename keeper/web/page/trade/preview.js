@@ -6,6 +6,7 @@ import { command } from "./session.js";
 const TYPING_MS = 200;
 const REFRESH_MS = 10_000;
 const RETRY_MS = 3_000;
+const UNQUOTED = { feed: "The feed's next price", none: "Unknown" };
 let wanted;
 let shown;
 let timer;
@@ -21,7 +22,7 @@ function figures({ intent, order }) {
   const limit = slippage ? `${percent(slippage)} from the price when sent` : price(worst);
   const trade = [
     ["Order value", usd(order?.notional_uusd)],
-    ["Expected price", price(order?.expected_price_e8)],
+    ["Expected price", UNQUOTED[order?.price_source] ?? price(order?.expected_price_e8)],
     order?.price_source === "exchanges" && ["Price impact, included", usd(order.impact_uusd)],
     ["Worst price", worst === 0 ? "No limit" : limit],
     ["Liquidation price", price(order?.liquidation_price_e8)],
@@ -64,14 +65,13 @@ function details({ intent, order }) {
   const steps = ["withdraw", "stops", "protect", "exit"].includes(wanted.fields.form)
     ? intent.steps
     : [];
+  const cautions = [...intent.cautions, order?.price_source === "none" && order.price_note];
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
-    ...[...intent.notes, order?.price_note, order?.rates?.note, order?.payment]
+    ...[...new Set([...intent.notes, order?.price_note, order?.rates?.note, order?.payment])]
       .filter(Boolean)
-      .map((note) =>
-        html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`),
-      ),
+      .map((note) => html("p", cautions.includes(note) ? "caution" : "note", `${title(note)}.`)),
   ];
 }
 

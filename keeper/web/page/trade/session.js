@@ -3,6 +3,7 @@
 
 const TOKEN = "flowkeeper-trade-token";
 const TIMEOUT_MS = { GET: 5_000, POST: 90_000 }; // a preview reads several chains
+export const SILENCE = "The command does not answer. If it has ended, so has its protection.";
 
 export async function command(path, body, token = localStorage.getItem(TOKEN) ?? "") {
   const method = body ? "POST" : "GET";
@@ -14,7 +15,7 @@ export async function command(path, body, token = localStorage.getItem(TOKEN) ??
   const value = await fetch(`${path}?token=${encodeURIComponent(token)}`, options)
     .then((response) => response.json())
     .catch(() => {
-      throw new Error("The command does not answer. If it has ended, so has its protection.");
+      throw new Error(SILENCE);
     });
   if (value?.error) throw new Error(value.error);
   return value;

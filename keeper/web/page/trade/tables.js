@@ -1,6 +1,6 @@
 // Shows the positions, the history and the pools.
 import { $, html, keep, percent, redraw, usd, write } from "../common.js";
-import { TRIGGERS, chainTag, date, price, result, side, title, units, watcher } from "./format.js";
+import { TRIGGERS, chainTag, date, price, profit, result, side, title, units, watcher } from "./format.js";
 import { command } from "./session.js";
 import { openForm } from "./ticket.js";
 
@@ -19,20 +19,9 @@ function leverage({ size, decimals, price_e8: e8, equity_uusd: equity }) {
 const change = (amount, decimals) =>
   amount && ` ${amount > 0 ? "+" : "−"}${units(amount, decimals)}`;
 
-function totalsText({ totals, totals_unknown: unknown }) {
-  if (!totals) return unknown && `the totals are unknown: ${unknown}.`;
-  const charges = totals.may_include_charges ? " and keepers' charges for liquidations" : "";
-  const prices = totals.discount_uusd ? ", with price changes of the tokens that paid," : "";
-  const parts = [
-    `trades ${usd(totals.trades_uusd)}${totals.spread_uusd ? ` after a spread of ${usd(totals.spread_uusd)}` : ""}`,
-    totals.borrowing_fee_uusd &&
-      `borrowing fee${charges}${prices} ${usd(-totals.borrowing_fee_uusd)}`,
-    totals.expected_charges_uusd &&
-      `expected charges for liquidations ${usd(-totals.expected_charges_uusd)}`,
-    totals.pools_uusd && `loans after the borrowing fee and any charges ${usd(totals.pools_uusd)}`,
-    totals.discount_uusd && `discount on the tokens that paid ${usd(-totals.discount_uusd)}`,
-  ];
-  return `profit without the open positions ${usd(totals.profit_uusd)}: ${parts.filter(Boolean).join(", ")}.`;
+function totalsText({ total_rows: rows, totals_unknown: unknown }) {
+  if (!rows) return unknown && `the totals are unknown: ${unknown}.`;
+  return `profit without the open positions: ${rows.map((row) => row.join(" ")).join("; ")}.`;
 }
 
 function stops({ triggers }) {
@@ -67,8 +56,8 @@ const POSITIONS = {
   Price: (row) => price(row.price_e8 || null),
   Liquidation: (row) => price(row.liquidation_price_e8),
   Stops: stops,
-  Funding: (row) => usd(row.funding_uusd),
-  "Profit after fees": (row) => result(row.total_profit_uusd ?? row.net_profit_uusd),
+  Funding: (row) => usd(Math.round(row.funding_uusd / 1e4) * 1e4),
+  "Profit after fees": (row) => result(profit(row)),
   "": (row) =>
     html(
       "span",
@@ -79,21 +68,21 @@ const POSITIONS = {
     ),
 };
 const HISTORY = {
-  Trade: (row) =>
+  Event: (row) =>
     html(
       "span",
       { title: row.transaction },
       html(
         "b",
         row.kind === "liquidation" ? "act" : "",
-        (row.kind === "close" && TRIGGERS[row.trigger]) || title(row.kind),
+        (row.kind === "close" && TRIGGERS[row.trigger]) || title(row.purpose || row.kind),
       ),
       change(row.size ?? row.amount, row.decimals),
       ` ${row.market ?? row.token}`,
-      row.note && html("small", {}, row.note),
+      (row.purpose || row.note) && html("small", {}, row.purpose ? title(row.kind) : row.note),
     ),
   Time: (row) => date(row.time),
-  Venue: (row) => chainTag(row.chain),
+  Chain: (row) => chainTag(row.chain),
   Price: (row) =>
     html(
       "span",
@@ -149,20 +138,16 @@ function showTable(place, columns, rows, notes) {
   );
 }
 
-export function showTables({ sections: { account, history, pools } }) {
-  const {
-    equity_uusd,
-    total_profit_uusd: profit,
-    total_profit_unknown: cause,
-  } = account.value ?? {};
+export function showTables({ sections: { account, history, pools }, texts }) {
+  const { equity_uusd, total_profit_unknown: cause } = account.value ?? {};
   const { entries, movements = [], notes = [] } = history.value ?? {};
   const events = entries && [...entries, ...movements].sort((one, other) => other.time - one.time);
   const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
   showTable($("#positions"), POSITIONS, positions, [
     positions?.length === 0 && "no open position.",
     positions?.some((row) => row.total_profit_uusd == null) &&
-      `the profit is before the spread and the borrowing fee, which are not known${cause && `: ${cause}`}.`,
-    profit && `the account's profit after all costs is ${usd(profit)}.`,
+      `the profit is before the borrowing fee, which is not known apart${cause && `: ${cause}`}.`,
+    texts.profit && `the account's profit after all costs is ${texts.profit}.`,
   ]);
   showTable($("#history"), HISTORY, events, [
     entries?.length === 0 && "no trade was found.",

@@ -1,6 +1,6 @@
 // Keeps the forms' choices and hints current, and passes the open form's text to the preview.
-import { $, $$, html, percent, redraw, usd, usdDown, write } from "../common.js";
-import { TRIGGERS, chainName, price, title, units } from "./format.js";
+import { $, $$, html, percent, redraw, usdDown, write } from "../common.js";
+import { TRIGGERS, chainName, price, title } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
 const PARTS = ["10%", "25%", "50%", "100%"];
@@ -47,17 +47,12 @@ function hint({ chain, token, side, source }) {
   if (form.id === "lend") {
     const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
     return side === "leave"
-      ? `Yours ${usd(pool?.yours_uusd)}`
+      ? `Yours ${usdDown(pool?.yours_uusd)}`
       : `Free ${usdDown(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
   }
-  const balance = account?.balances.find(
-    (held) => held.chain === Number(chain) && held.token === token,
-  );
-  if (form.id === "withdraw")
-    return source === "account"
-      ? `Deposited there ${units(balance?.deposited, balance?.decimals)}`
-      : "Paid on another chain";
-  return `Wallet ${units(balance?.wallet, balance?.decimals)}`;
+  const { wallet = "–", withdrawable = "–" } = state.texts.balances?.[`${chain} ${token}`] ?? {};
+  if (form.id !== "withdraw") return `Wallet ${wallet}`;
+  return source === "account" ? `Free there ${withdrawable}` : "Paid on another chain";
 }
 
 function showChoices() {
@@ -117,6 +112,7 @@ export function openForm(name, values = {}, market = null) {
   isUntouched = false;
   if (market) $("#market").value = marketKey(market);
   if (state) showChoices();
+  if (values.side && values.side !== form.elements.side.value) amounts(form)[0].value = "";
   for (const [field, value] of Object.entries(values)) form.elements[field].value = value;
   showForm();
   $("#ticket").scrollIntoView({ block: "nearest" });
@@ -166,7 +162,7 @@ $("main").addEventListener("input", ({ target }) => {
   isUntouched = false;
   const [amount] = amounts(form);
   // It was a part of something else.
-  if (target.name === "side" && /[%×x]/.test(amount.value)) amount.value = "";
+  if (["side", "source"].includes(target.name) && /[%×x]/.test(amount.value)) amount.value = "";
   // It was an opening's limit.
   if (target.name === "side" && target.value === "close") form.elements.slippage.value = "";
   showForm();

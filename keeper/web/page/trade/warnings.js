@@ -15,9 +15,10 @@ function intentCondition({ kind, state, condition, goal, detail }) {
 
 function conditions({
   intents,
+  stopped_chains: chains,
+  keepers_problem: keepers,
   sections: {
     account: { value: account, error },
-    lags,
     exit,
   },
 }) {
@@ -26,7 +27,8 @@ function conditions({
     account?.health_after_requests_ppm &&
       `the health is ${health(account.health_after_requests_ppm)} once the open requests are served`,
     error && `the account cannot be read: ${error}`,
-    ...(lags.value ?? []),
+    ...(account || error ? chains : []),
+    keepers,
     ...(exit.value ?? []),
     ...intents.map(intentCondition),
     account?.equity_uusd === null && "the margin is unknown, because a price is missing",
@@ -81,10 +83,9 @@ function closes(entries) {
 function events({ intents, sections: { history } }) {
   const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
   return [
-    ...liquidations.slice(0, 1).map(({ transaction, market, price_e8: e8, time }) => ({
-      id: transaction,
-      text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}`,
-    })),
+    ...liquidations
+      .slice(0, 1)
+      .map(({ transaction }) => ({ id: transaction, text: history.value.liquidation })),
     ...closes(history.value?.entries ?? []),
     ...intents.flatMap(gaps),
     ...intents
