@@ -49,7 +49,7 @@ from keeper.trader.intents.steps import TradeStep, WithdrawalStep, read_step
 from keeper.trader.intents.transfers.choice import KEEPERS, trust_class
 from keeper.trader.intents.transfers.lanes import BridgeSections, load_bridges
 from keeper.trader.intents.transfers.routing import RoutePreference
-from keeper.trader.intents.withdrawal_parts import single_withdrawal, unfinished_warnings
+from keeper.trader.intents.withdrawal_parts import unfinished_warnings, unscheduled_step
 from keeper.trader.notices import deposit_warning, liquidation_text
 from keeper.trader.plans.account import AccountPlanner
 from keeper.trader.plans.planner import Planner
@@ -348,8 +348,8 @@ class Client:
                 self.connection.progress(note)
         else:
             units = arguments.token_units(amount, asset)
-        planned = single_withdrawal(spec, asset, units, receiver, is_all=is_all)
-        (step,) = self._run_once([planned], WithdrawalStep, wait=wait)
+        planned = unscheduled_step(spec, asset, units, receiver, is_all=is_all, is_single=True)
+        (step,) = self._run_once([planned.record], WithdrawalStep, wait=wait)
         assert step.progress.request is not None
         return step.progress.request
 

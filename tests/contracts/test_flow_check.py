@@ -15,6 +15,7 @@ from keeper.cli.trade.flow import check as flow_check
 from keeper.cli.trade.flow import plan as cli_plan
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
+from keeper.flows import planning
 from keeper.snapshot.decisions import AgreedPrice
 from tests.contracts import test_flow_cli as flow_cli
 from tests.support.flow_net import FIRST, START_BALANCE
@@ -142,7 +143,7 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
 
     for module in (cli_plan, flow_check):
         monkeypatch.setattr(module, "home_state", state)
-    monkeypatch.setattr(cli_plan, "call_view", ask)
+    monkeypatch.setattr(planning, "call_view", ask)
     plan_files.plan()
     return plan_files
 
@@ -285,9 +286,9 @@ def test_the_account_must_stay_healthy_until_the_funds_arrive(
         (0, "may be liquidated before anything arrives"),
         (1, "2000 ms in transit, but the account is safe for 1000 ms"),
     ):
-        monkeypatch.setattr(cli_plan, "safe_seconds", lambda *_, found=seconds: found)
+        monkeypatch.setattr(planning, "safe_seconds", lambda *_, found=seconds: found)
         assert why in files.fault()
-    monkeypatch.setattr(cli_plan, "safe_seconds", lambda *_: 2)
+    monkeypatch.setattr(planning, "safe_seconds", lambda *_: 2)
     assert files.check()[0] == 0
 
 

@@ -17,7 +17,6 @@ from keeper.cli.common.state import home_state
 from keeper.cli.main import app
 from keeper.cli.trade.flow import plan as cli_plan
 from keeper.cli.trade.flow import reduce as cli_reduce
-from keeper.cli.trade.intent import app as cli_intent
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.storage.store import Store
@@ -28,8 +27,10 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import Lender, PoolShares, pool_requests
-from keeper.flows import certified_state
+from keeper.flows import certified_state, planning
+from keeper.flows.order_file import read_order
 from keeper.flows.terms import read_flow
+from keeper.guard.chain_names import chain_id
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
@@ -175,11 +176,11 @@ def home(
         monkeypatch.setattr(certified_state, "_rebuild_tables", tables)
         monkeypatch.setattr("keeper.settings.config.load", lambda _: test_home)
         monkeypatch.setattr(cli_bring, "send", AsyncMock(side_effect=send))
-        monkeypatch.setattr(cli_plan, "token_balance", AsyncMock(side_effect=balance))
-        for module in (cli_plan, cli_reduce):
+        monkeypatch.setattr(planning, "token_balance", AsyncMock(side_effect=balance))
+        for module in (planning, cli_reduce):
             monkeypatch.setattr(module, "call_view", AsyncMock(side_effect=ask))
         monkeypatch.setattr(
-            cli_plan, "recent_deliveries", AsyncMock(return_value={})
+            planning, "recent_deliveries", AsyncMock(return_value={})
         )  # test_flow_offer_statistics.py reads logs
         yield test_home
 
@@ -391,7 +392,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         assert isinstance(result.exception, ConfigError), more
         assert text in str(result.exception), more
     monkeypatch.setattr(cli_plan, "home_state", state)
-    monkeypatch.setattr(cli_plan, "call_view", AsyncMock(side_effect=ask))
+    monkeypatch.setattr(planning, "call_view", AsyncMock(side_effect=ask))
     home.run(*arguments, "--amount", "500")
     first, last = json.loads(out.read_text())
     assert (first["receiver"], last["payer"]) == (hexed(near),) * 2
@@ -629,9 +630,9 @@ def test_impossible_orders_are_refused(home: Home, change: dict[str, Any]) -> No
         "recipient": "0x" + "11" * 20,
     }
     with pytest.raises(ConfigError):
-        cli_intent.read_order(home.net.spec, row | change, "order.json")
+        read_order(home.net.spec, row | change, "order.json", chain_id)
     with pytest.raises(ConfigError):  # a margin account, where there is no vault
-        cli_intent.read_order(home.net.spec, row | {"recipient": "11" * 32}, "order.json")
+        read_order(home.net.spec, row | {"recipient": "11" * 32}, "order.json", chain_id)
 
 
 def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> None:

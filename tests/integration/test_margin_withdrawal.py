@@ -1,6 +1,8 @@
 """`keeper wallet withdraw` and `keeper network verify` beside a vault that limits payments."""
 
 import json
+import time
+from base64 import b64encode
 from itertools import chain as chain_of
 from itertools import repeat
 from types import SimpleNamespace
@@ -10,7 +12,6 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.cli.wallet import margin_parts
 from keeper.common.errors import LocalError
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
@@ -77,10 +78,15 @@ def withdraw(net, *options):
     return CliRunner().invoke(app, [*arguments, *home, "--yes", "--json"])
 
 
+def pause_with(monkeypatch, pause):
+    clock = SimpleNamespace(sleep=pause, monotonic=time.monotonic)
+    monkeypatch.setattr("keeper.trader.connection.session.time", clock)
+
+
 def test_a_large_margin_balance_is_requested_in_parts(net, monkeypatch):
-    async def pause(_):
-        await trio.to_thread.run_sync(net.keeper.work)
-        await trio.to_thread.run_sync(skip, net, 1_200)
+    def pause(_):
+        net.keeper.work()
+        skip(net, 1_200)
 
     give(net, net.keeper.account, 150_000)
     refusal = str(withdraw(net, "--amount", "50000").exception)
@@ -95,7 +101,7 @@ def test_a_large_margin_balance_is_requested_in_parts(net, monkeypatch):
     assert (early.exit_code, json.loads(early.stdout)) == (1, [])
     assert "repeat this command in about 60 minutes" in early.stderr
 
-    monkeypatch.setattr(margin_parts, "trio", SimpleNamespace(sleep=pause))
+    pause_with(monkeypatch, pause)
     rest = withdraw(net, "--wait")
     assert [row["amount"] for row in json.loads(rest.stdout)] == ["29565", "79935"]
     token = net.spec.chain(HUB).tokens[0].address
@@ -124,8 +130,7 @@ def test_an_interrupted_amount_is_continued_and_a_cancellation_is_no_payment(net
 
     def run(dollars, *pauses):
         steps = chain_of(pauses, repeat(work))
-        clock = SimpleNamespace(sleep=lambda _: trio.to_thread.run_sync(next(steps)))
-        monkeypatch.setattr(margin_parts, "trio", clock)
+        pause_with(monkeypatch, lambda _: next(steps)())
         result = withdraw(net, "--amount", str(dollars), "--wait")
         return result.exit_code, link.read_word(HUB, token, "balanceOf(address)", PAYEE) // USD
 
@@ -133,6 +138,25 @@ def test_an_interrupted_amount_is_continued_and_a_cancellation_is_no_payment(net
     assert run(150_000, interrupt) == (1, 108_000)
     assert run(150_000) == (0, 150_000)
     assert run(1_000, cancel, *[lambda: skip(net, 1)] * 50) == (1, 150_000)
+
+
+def test_the_stored_request_of_release_0_7_is_finished(net, monkeypatch):
+    link, chain = net.keeper.link, net.spec.chain(HUB)
+    token, owner = chain.tokens[0].address, "0x" + net.operator.hex()
+    give(net, net.keeper.account, 5_000)
+    data = encode_call("Vault", "request_withdraw", 0, token, 300 * USD, PAYEE)
+    link.request(HUB, "anvil_impersonateAccount", owner)
+    call = {"from": owner, "to": "0x" + chain.vault.hex(), "data": "0x" + data.hex()}
+    block = link.receipt(HUB, link.request(HUB, "eth_sendTransaction", call)).block
+    places = {"vault": chain.vault, "token": token, "recipient": PAYEE}
+    stored = {name: b64encode(address).decode() for name, address in places.items()}
+    stored |= {"chain": HUB, "units": 300 * USD, "block": block, "time_s": int(time.time())}
+    stored |= {"total": 1_000 * USD, "earlier": 200 * USD}
+    (net.folder / "home" / "margin-requests.json").write_text(json.dumps([stored]))
+    pause_with(monkeypatch, lambda _: net.keeper.work())
+    result = withdraw(net, "--amount", "1000", "--wait")
+    assert [row["amount"] for row in json.loads(result.stdout)] == ["500"]
+    assert link.read_word(HUB, token, "balanceOf(address)", PAYEE) == 800 * USD
 
 
 def test_verify_gives_the_time_of_the_largest_lender(net):

@@ -13,7 +13,6 @@ import typer
 from keeper.chain.evm import codec
 from keeper.cli.common.loop import running_command
 from keeper.cli.common.passwords import ask_password
-from keeper.common.abi import balance_of
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
@@ -87,12 +86,3 @@ async def call_view(
     """
     raw = await session_of(settings).call(chain, to, encode_call(contract, function, *args))
     return decode_result(contract, function, raw)
-
-
-async def token_balance(settings: config.Config, chain: ChainId, token: bytes, owner: bytes) -> int:
-    """Return an ERC-20 balance at the latest block.
-
-    Raises:
-        RemoteFault: no endpoint answers.
-    """
-    return int.from_bytes((await session_of(settings).call(chain, token, balance_of(owner)))[:32])

@@ -2,26 +2,30 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.cli.common.amounts import parse_units
-from keeper.cli.common.onchain import session_of
+from keeper.cli.common.onchain import print_progress, session_of
 from keeper.cli.common.output import console
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError
-from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.network.claims import ClaimKind, KeeperClaim
-from keeper.network.margin_requests import MarginRequest, add_request
 from keeper.node.wallet_token import NATIVE
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.standalone.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.signing.accounts import account_of, sender_for
+
+if TYPE_CHECKING:
+    from keeper.network.margin_withdrawal import MarginWithdrawal
 
 MARGIN = "margin"
 """The margin account's name in `--account`."""
@@ -129,22 +133,11 @@ def claim_row(claim: KeeperClaim) -> dict[str, Any]:
 
 
 async def collect(
-    settings: Config,
-    keys: Keys,
-    claim: KeeperClaim,
-    recipient: bytes,
-    total: int = 0,
-    earlier: int = 0,
+    settings: Config, keys: Keys, claim: KeeperClaim, recipient: bytes
 ) -> dict[str, Any]:
-    """Send a claim to the recipient, or request that, and return its row with the outcome.
-
-    `total` and `earlier` are stored with a `MarginRequest`.
-    """
+    """Send rewards or a refused payment to the recipient, and return its row with the outcome."""
     role, token = ROLE_BY_ACCOUNT_NAME[claim.account], claim.token.address
-    if claim.kind is ClaimKind.MARGIN:
-        data = encode_call("Vault", "request_withdraw", 0, token, claim.units, recipient)
-        calls = [BatchCall(claim.contract, data)]
-    elif claim.kind is ClaimKind.REPORTS:
+    if claim.kind is ClaimKind.REPORTS:
         calls = [BatchCall(claim.contract, encode_call("Bonds", "claim", recipient))]
     else:
         data = encode_call("Intents", "collect", account_of(keys, role), token)
@@ -154,10 +147,54 @@ async def collect(
         *_, receipt = await session_of(settings).send(claim.chain, sender_for(keys, role), calls)
     except FlowkeeperError as error:
         return claim_row(replace(claim, units=0)) | {"transaction": "", "error": str(error)}
-    if claim.kind is ClaimKind.MARGIN:
-        balance, block = (claim.chain, claim.contract, token), receipt.block.number
-        request = MarginRequest(
-            *balance, claim.units, recipient, block, CLOCK.unix_s(), total, earlier
-        )
-        add_request(settings.home, request)
     return claim_row(claim) | {"transaction": f"0x{receipt.transaction.hex()}", "error": ""}
+
+
+async def plan_margins(
+    settings: Config,
+    keys: Keys,
+    claims: Sequence[KeeperClaim],
+    recipient: bytes,
+    *,
+    is_exact: bool,
+    wait: bool,
+) -> list[MarginWithdrawal]:
+    """Return the planned withdrawal of each margin balance."""
+    if not claims:
+        return []
+    from keeper.network.margin_withdrawal import MarginWithdrawal  # loads the network's rules
+
+    session, turn, withdrawals = session_of(settings), trio.Lock(), []
+
+    async def send(claim: KeeperClaim, call: BatchCall) -> bytes:
+        sender = sender_for(keys, ROLE_BY_ACCOUNT_NAME[claim.account])
+        async with turn:  # the balances share one account's nonce
+            (receipt,) = await session.send(claim.chain, sender, [call])
+        return receipt.transaction
+
+    for claim in claims:
+        owner = account_of(keys, ROLE_BY_ACCOUNT_NAME[claim.account])
+        one = MarginWithdrawal(
+            settings, claim, owner, recipient, partial(send, claim), print_progress
+        )
+        await one.plan(is_exact=is_exact, wait=wait)
+        withdrawals.append(one)
+    return withdrawals
+
+
+async def request_margins(
+    withdrawals: Sequence[MarginWithdrawal], *, wait: bool
+) -> list[dict[str, Any]]:
+    """Request what is due of each withdrawal, or with `wait` all parts, and return their rows."""
+    rows: list[list[dict[str, Any]]] = [[] for _ in withdrawals]
+
+    async def request(at: int) -> None:
+        for part in await withdrawals[at].run(wait=wait):
+            rows[at].append(
+                claim_row(part.claim) | {"transaction": part.transaction, "error": part.error}
+            )
+
+    async with trio.open_nursery() as nursery:
+        for at in range(len(withdrawals)):
+            nursery.start_soon(request, at)
+    return [row for own in rows for row in own]

@@ -1,17 +1,16 @@
 """`keeper wallet withdraw`: send the keeper's funds to another address."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
-from keeper.cli.common.amounts import chain_of, parse_units
+from keeper.cli.common.amounts import chain_of
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
@@ -23,7 +22,9 @@ from keeper.cli.wallet.claims import (
     collect,
     collectable,
     margin_balances,
+    plan_margins,
     print_claims,
+    request_margins,
     wallet_items,
 )
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
@@ -31,8 +32,8 @@ from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
-from keeper.network.claims import ClaimKind, KeeperClaim
-from keeper.node.wallet_token import NATIVE, WalletToken
+from keeper.network.claims import ClaimKind
+from keeper.node.wallet_token import NATIVE
 from keeper.settings import config, keys
 from keeper.standalone.holdings import (
     ROLE_BY_ACCOUNT_NAME,
@@ -41,11 +42,13 @@ from keeper.standalone.holdings import (
     evm_chains,
     read_holdings,
 )
-from keeper.standalone.withdrawal import WalletTransfer, withdrawal_call
+from keeper.standalone.withdrawal import (
+    WalletTransfer,
+    own_address_error,
+    select_transfers,
+    withdrawal_call,
+)
 from keeper.transactions.signing.accounts import account_of, sender_for
-
-if TYPE_CHECKING:
-    from keeper.cli.wallet.margin_parts import MarginWithdrawal
 
 
 @asynchronous
@@ -88,7 +91,7 @@ async def withdraw(
     own_account = next((name for name in names if addresses[name] == recipient), "")
     accounts = {name: addresses[name] for name in names if name != own_account}
     if not accounts:
-        raise _own_address_error(own_account)
+        raise own_address_error(own_account)
     holdings = await read_holdings(session_of(settings), settings, accounts, chains, extra)
     claims, unread = await claims_of(settings, addresses)
     has_claims = bool(claims or unread)
@@ -104,7 +107,7 @@ async def withdraw(
             print_claims("Not collected yet", claims, err=True)
             raise ConfigError("the margin account has no funds to request now", where="--account")
     else:
-        planned = plan(holdings, token, amount, own_account, has_claims=has_claims)
+        planned = select_transfers(holdings, token, amount, own_account, has_claims=has_claims)
         collected = collected if is_everything else []
     paying = {one.holding.chain for one in planned} | {claim.chain for claim in collected}
     if recipient not in addresses.values():  # the keeper's own accounts have keys
@@ -112,12 +115,14 @@ async def withdraw(
     margins = [claim for claim in collected if claim.kind is ClaimKind.MARGIN]
     collected = [claim for claim in collected if claim not in margins]
     is_exact = amount.strip().lower() != "all"
-    withdrawals = await _plan_parts(settings, own_keys, margins, recipient, is_exact, wait)
+    withdrawals = await plan_margins(
+        settings, own_keys, margins, recipient, is_exact=is_exact, wait=wait
+    )
     due = margins if wait else [claim for one in withdrawals if (claim := one.first_claim)]
     if not yes and (due or collected or planned):
         listed = [*map(claim_row, [*due, *collected]), *(_row(it, it.units) for it in planned)]
         _confirm(listed, recipient)
-    rows = [row for one in withdrawals for row in await one.request_first()]
+    rows = await request_margins(withdrawals, wait=False)
     rows += [await collect(settings, own_keys, claim, recipient) for claim in collected]
     rows += await _send_all(settings, own_keys, planned, recipient)
     try:
@@ -125,10 +130,8 @@ async def withdraw(
     except StoreError as error:
         text = f"A running guard may count the withdrawn funds for some minutes: {error}"
         console(err=True).print(text, markup=False)
-    if wait and withdrawals:
-        from keeper.cli.wallet.margin_parts import follow
-
-        rows += await follow(withdrawals)
+    if wait:
+        rows += await request_margins(withdrawals, wait=True)
     if as_json:
         print_json(rows)
     elif rows:
@@ -141,28 +144,6 @@ async def withdraw(
     is_unfinished |= not (wait or all(one.is_whole for one in withdrawals))
     if unread.keys() & set(chains) or is_unfinished or any(row["error"] for row in rows):
         raise typer.Exit(1)
-
-
-async def _plan_parts(
-    settings: config.Config,
-    own_keys: keys.Keys,
-    margins: Sequence[KeeperClaim],
-    recipient: bytes,
-    is_exact: bool,
-    wait: bool,
-) -> list[MarginWithdrawal]:
-    if not margins:
-        return []
-    from keeper.cli.wallet.margin_parts import MarginWithdrawal  # loads the network's rules
-
-    withdrawals = []
-    for claim in margins:
-        request = claim.request
-        is_continued = request and request.recipient == recipient and request.units <= claim.units
-        claim = claim if is_continued else replace(claim, request=None)
-        withdrawals.append(MarginWithdrawal(settings, own_keys, claim, recipient))
-        await withdrawals[-1].plan(is_exact=is_exact, wait=wait)
-    return withdrawals
 
 
 def _print_obstacles(
@@ -194,84 +175,6 @@ async def _print_rest(
     print_claims("Not collected yet. Keep this home, whose keys own it:", claims, err=True)
     heading = "Left in the wallets. `--token native` also withdraws the gas that is kept:"
     print_claims(heading, wallet_items(holdings), err=True)
-
-
-def plan(
-    holdings: Sequence[AccountBalances],
-    token: str,
-    amount: str,
-    own_account: str = "",
-    *,
-    has_claims: bool = False,
-) -> list[WalletTransfer]:
-    """Return the selected transfers; an account's native token comes last, because it pays the gas.
-
-    The gas that must still deliver a bridge transfer stays, unless `token` selects it. So does the
-    recommended gas of the sending accounts while the keeper `has_claims` outside its wallets.
-    `own_account` names the keeper's account that is the recipient, if it is one.
-
-    Raises:
-        ConfigError: nothing matches, or an amount does not fit exactly one balance.
-    """
-    selector = token.strip().lower()
-    transfers = [
-        WalletTransfer(holding, wallet_token, units, everything=True)
-        for holding in holdings
-        for wallet_token, units in (*holding.tokens, (NATIVE, holding.native))
-        if units and (not selector or selector in _names(wallet_token, holding.chain))
-        if selector or wallet_token is not NATIVE or not holding.incoming
-    ]
-    if has_claims and not selector and amount.strip().lower() == "all":
-        return [transfer for transfer in map(_keeping_gas, transfers) if transfer.units > 0]
-    if not transfers and own_account:
-        raise _own_address_error(own_account)
-    if not transfers:
-        raise ConfigError(
-            f"the selected accounts hold no {token or 'funds'}",
-            where="keeper wallet withdraw",
-            remedy="see `keeper wallet balances`; give an unlisted token by address, and the gas"
-            " token as `native`",
-        )
-    if amount.strip().lower() == "all":
-        return transfers
-    if len(transfers) > 1 or not selector:
-        raise ConfigError(
-            "an amount needs exactly one balance of a named token",
-            where="--amount",
-            remedy="select it with --token, --chain and --account",
-        )
-    (transfer,) = transfers
-    units = parse_units(amount, transfer.token.decimals, "--amount")
-    if units > transfer.units:
-        raise ConfigError(
-            f"the balance is only {amount_text(transfer.units, transfer.token.decimals)}"
-            f" {transfer.token.symbol}",
-            where="--amount",
-            remedy="leave the option out to withdraw all of it",
-        )
-    return [WalletTransfer(transfer.holding, transfer.token, units, everything=False)]
-
-
-def _keeping_gas(transfer: WalletTransfer) -> WalletTransfer:
-    if transfer.token is not NATIVE or transfer.holding.name == "housekeeping":
-        return transfer
-    kept = transfer.holding.recommended
-    return replace(transfer, units=transfer.units - kept, kept_wei=kept)
-
-
-def _names(token: WalletToken, chain: ChainId) -> tuple[str, str]:
-    """Return the values of `--token` that select a token, in lower case."""
-    other = known.native_symbol(chain) if token is NATIVE else "0x" + token.address.hex()
-    return token.symbol.lower(), other.lower()
-
-
-def _own_address_error(name: str) -> ConfigError:
-    return ConfigError(
-        f"the recipient is this keeper's own {name} account,"
-        " and no other selected account has funds to send to it",
-        where="TO",
-        remedy="give the address of your own wallet",
-    )
 
 
 def _row(transfer: WalletTransfer, units: int) -> dict[str, Any]:

@@ -79,7 +79,8 @@ def _settle(
 ) -> tuple[Counter[str], list[TransferCause]]:
     """Return the µUSD that a signed transfer pays of each cause, and the causes that remain.
 
-    Keepers take all that is due, so only a payment that empties a balance pays a cause in part.
+    Keepers take all that is due, so a payment pays a cause in part only if it empties a balance. A
+    pool can pay from several vaults.
     """
     side = 1 if settled > 0 else -1
     opposite = [cause for cause in unpaid if cause.owed_uusd * side < 0]
@@ -88,7 +89,7 @@ def _settle(
     for cause in (cause for cause in unpaid if cause.owed_uusd * side > 0):
         size = abs(cause.owed_uusd)
         is_covered = size * (100 - MINOR_PERCENT) <= room * 100
-        part = size if is_covered else max(0, room) * is_short
+        part = size if is_covered else max(0, room) * (is_short or side < 0)
         parts[cause.name] += part
         room -= part
         if part < size and (is_short or cause.name != DEBT):  # an unpaid debt was written off

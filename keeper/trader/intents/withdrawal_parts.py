@@ -4,7 +4,7 @@ The schedule in the step's terms is an estimate. Each part is sized from a new r
 limits, and a part that others' withdrawals have made unpayable is cancelled and sized again.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -35,6 +35,7 @@ from keeper.trader.intents.steps import (
     ReceivedPart,
     ScheduledPart,
     Units,
+    WithdrawalProgress,
     WithdrawalStep,
     WithdrawalTerms,
     planned_step,
@@ -115,18 +116,30 @@ def plan_withdrawal(
     return WithdrawalPlan(step, notes, "; ".join(cautions))
 
 
-def single_withdrawal(
-    chain: ChainSpec, token: Token, amount: int, to: bytes, *, is_all: bool
-) -> IntentStep:
-    """Return the step that withdraws from one vault with one request."""
+def unscheduled_step(
+    chain: ChainSpec,
+    token: Token,
+    amount: int,
+    to: bytes,
+    paid: Sequence[PaidPart] = (),
+    *,
+    is_all: bool,
+    is_single: bool,
+) -> WithdrawalStep:
+    """Return the step of a command that shows no plan. The parts `paid` count towards it."""
     terms = WithdrawalTerms(
         token=symbol_text(token.asset),
         amount=Units(amount),
         to=hex_of(to),
         all=is_all or None,
-        single=True,
+        needs_parts=not is_single or None,
+        single=is_single or None,
     )
-    return planned_step("withdraw", chain.id, f"withdraw {vault.amount_text(amount, token)}", terms)
+    record = planned_step(
+        "withdraw", chain.id, f"withdraw {vault.amount_text(amount, token)}", terms
+    )
+    parts = [ReceivedPart(amount=Units(part.amount), paid_at=part.paid_at) for part in paid]
+    return WithdrawalStep(record, terms, WithdrawalProgress(parts=parts or None))
 
 
 def _with_keepers_threshold(
@@ -310,7 +323,7 @@ class PartRequests:
         self._progress.request = None
         self._progress.from_block = None
         self._progress.next_at = None
-        if self._step.terms.schedule:
+        if self._step.terms.schedule or self._step.terms.needs_parts:
             self._connection.wait("the endpoints", attempt, _RESUME)
         else:
             self._send(amount)

@@ -66,5 +66,6 @@ def rest_text(connection: Connection, chain: ChainSpec) -> str:
         if (leg.chain, leg.kind) == (chain.id, LegKind.COLLATERAL)
     ]
     rest += filter(None, [due_gain_text(inputs)])
-    text = f"the account still has {' and '.join(rest)}; withdraw again for that" if rest else ""
+    remedy = "" if inputs.state.positions else "; withdraw again for that"
+    text = f"the account still has {' and '.join(rest)}{remedy}" if rest else ""
     return "; ".join(filter(None, [text, small_gain_text(inputs)]))

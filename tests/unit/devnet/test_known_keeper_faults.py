@@ -14,7 +14,7 @@ from keeper.chain.evm import rlp
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import BlockRef, Fees, Level, Simulation
 from keeper.cli.common.loop import run_async
-from keeper.cli.common.onchain import token_balance
+from keeper.cli.common.onchain import call_view
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
@@ -116,11 +116,12 @@ async def test_a_provider_without_finality_is_named(providers: list[Provider]) -
 
 
 def test_an_owner_command_fails_over_to_the_next_endpoint(providers: list[Provider]) -> None:
-    providers.append(Provider("0x64"))
+    providers.append(Provider(f"0x{100:064x}"))
     dead = f"http://127.0.0.1:{free_port()}", f"ws://127.0.0.1:{free_port()}"
     section = ChainSection((*dead, providers[0].url))
     settings: Any = SimpleNamespace(endpoints={ChainId(100): section.rpc}, home=Path())
-    assert run_async(token_balance, settings, ChainId(100), bytes(20), bytes(20)) == 100
+    call = ChainId(100), bytes(20), "DevToken", "balanceOf", bytes(20)
+    assert run_async(call_view, settings, *call) == (100,)
 
 
 class MinimumTipChain:

@@ -17,13 +17,14 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.loop import asynchronous
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.common.state import home_state
-from keeper.cli.trade.flow import plan as flow_plan
 from keeper.common.storage.files import read_json
 from keeper.common.units import PPM
 from keeper.contracts.records.escrow import Flow, FlowLeg
+from keeper.flows import planning
 from keeper.flows.offers import build_graph, read_offers
 from keeper.flows.plans import check_plan, read_planned
 from keeper.flows.terms import describe_leg, leg_to_json, read_flow, unlisted_contracts
@@ -69,10 +70,10 @@ async def check(
     planned = read_planned(read_json(plan), str(plan))
     maker_offers = read_offers(read_json(offers), str(offers))
     destination = planned.plan.request.destination
-    states = await flow_plan.offer_states(
-        state, settings, maker_offers, destination, deposit_ppm, flow
+    states = await planning.offer_states(
+        state, session_of(settings), maker_offers, destination, deposit_ppm, flow
     )
-    seconds = flow_plan.safe_seconds(state, planned.account)
+    seconds = planning.safe_seconds(state, planned.account)
     result = check_plan(
         state.spec,
         build_graph(state.spec, states),
@@ -108,7 +109,7 @@ def _show(value: dict[str, Any], extra_legs: Sequence[FlowLeg], seconds: int | N
     names = ("flow", "payer", "account")
     rows = [(name, "0x" + value[name].hex()) for name in names]
     rows += [(name, str(value[name])) for name in ("sent", "delivered", "bound")]
-    rows += [("account is safe for", flow_plan.safe_time_text(seconds))]
+    rows += [("account is safe for", planning.safe_time_text(seconds))]
     print_rows("Plan", rows)
     if extra_legs:
         cells = [

@@ -1,7 +1,7 @@
 """`keeper trade intent`: state an outcome, and track it.
 
 deliver, withdraw, hold, protect, resume   intents from flags (outcomes.py)
-open                                       an ERC-7683 order from a file (order_file.py)
+open                                       an ERC-7683 order from a file (flows/order_file.py)
 sign, open-for                             the same without gas for its user (gasless.py)
 status                                     your intents, or with a home every certified order
 escape, collect                            recover tokens without keepers, or after a failed payout
@@ -32,14 +32,7 @@ from keeper.cli.common.trader import (
     open_client,
 )
 from keeper.cli.trade.intent import gasless, outcomes
-from keeper.cli.trade.intent.order_file import (
-    order_with_deadline,
-    print_order,
-    read_object,
-    read_order,
-    settler_of,
-    within_s,
-)
+from keeper.cli.trade.intent.outcomes import print_order
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
@@ -47,7 +40,15 @@ from keeper.contracts import encode_call
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
+from keeper.flows.order_file import (
+    order_with_deadline,
+    read_object,
+    read_order,
+    settler_of,
+    within_s,
+)
 from keeper.flows.terms import read_token
+from keeper.guard.chain_names import chain_id
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.trader.connection.receiver import check_order_payment, check_payment
 from keeper.trader.connection.session import Connection, ContractCall
@@ -88,7 +89,7 @@ def open_order(
     if (network_file := network_of(network, home)) is not None:
         client = open_client(network_file, home, rpc, key, api=api)
         row = read_object(order)
-        origin, parsed_order = read_order(client.connection.spec, row, str(order))
+        origin, parsed_order = read_order(client.connection.spec, row, str(order), chain_id)
         # `health_ppm` sets the deadline: before the receiving account may fall below that health.
         if "health_ppm" in row:
             raise ConfigError(
@@ -103,7 +104,7 @@ def open_order(
         return
     connection, row = connect(None, home, rpc, key, api), read_object(order)
     spec, user = connection.spec, connection.owner
-    origin, parsed_order = read_order(spec, row, str(order))
+    origin, parsed_order = read_order(spec, row, str(order), chain_id)
     check_order_payment(connection, parsed_order)
     settler, now = settler_of(origin), connection.head(origin.id).timestamp
     (nonce,) = connection.read(origin.id, settler, "Intents", "nonces", user)

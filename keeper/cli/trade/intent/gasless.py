@@ -17,18 +17,19 @@ from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag
 from keeper.cli.common.trader import Api, Key, NetworkFile, Rpc, connect
-from keeper.cli.trade.intent.order_file import (
-    order_with_deadline,
-    print_order,
-    read_object,
-    read_order,
-    settler_of,
-)
+from keeper.cli.trade.intent.outcomes import print_order
 from keeper.common.crypto.ecdsa import sign as sign_digest
 from keeper.common.crypto.ecdsa import signer_of
 from keeper.common.errors import ConfigError
 from keeper.contracts import encode_call
 from keeper.contracts.order import GaslessOrder, OnchainOrder, ResolvedOrder, decode_order, resolve
+from keeper.flows.order_file import (
+    order_with_deadline,
+    read_object,
+    read_order,
+    settler_of,
+)
+from keeper.guard.chain_names import chain_id
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.trader.connection.receiver import check_order_payment
@@ -57,7 +58,7 @@ def sign(
     """
     connection, row = connect(network, home, rpc, None, api), read_object(order)
     spec, secret = connection.spec, read_secret(key)
-    origin, parsed_order = read_order(spec, row, str(order))
+    origin, parsed_order = read_order(spec, row, str(order), chain_id)
     check_order_payment(connection, parsed_order)
     now = connection.head(origin.id).timestamp
     inner = order_with_deadline(home, row, parsed_order, now)

@@ -11,10 +11,11 @@ import msgspec
 import typer
 
 from keeper.cli.common.options import AMOUNT, CHAIN, DURATION, HEALTH, PERCENT
-from keeper.cli.common.output import JsonFlag, print_json, printable_lines
+from keeper.cli.common.output import JsonFlag, print_json, print_rows, printable_lines
 from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.trade.intent.notifications import notifications
 from keeper.common.errors import ConfigError
+from keeper.contracts.order import ResolvedOrder
 from keeper.trader import Client, TraderIntent
 from keeper.trader.connection.session import USDC
 from keeper.trader.protection.watch import Notification
@@ -68,6 +69,25 @@ def print_intent(intent: TraderIntent, as_json: bool) -> None:
         print_json(msgspec.to_builtins(intent))
     else:
         typer.echo(printable_lines(f"Intent {intent.id}: {intent}"))
+
+
+def print_order(resolved: ResolvedOrder, sent: list[str], as_json: bool) -> None:
+    """Print an order, its id and the data that a filler needs."""
+    (fill,) = resolved.fill_instructions
+    value = {
+        "order": resolved.order_id,
+        "origin": resolved.origin_chain,
+        "fill_deadline": resolved.fill_deadline,
+        "destination": fill.destination_chain,
+        "settler": fill.destination_settler,
+        "origin_data": fill.origin_data,
+        "transactions": sent,
+    }
+    if as_json:
+        print_json(value)
+        return
+    rows = [(key, "0x" + v.hex() if isinstance(v, bytes) else v) for key, v in value.items()]
+    print_rows("Order", rows)
 
 
 def confirm_and_run(

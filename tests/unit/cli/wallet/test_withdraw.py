@@ -14,6 +14,7 @@ from keeper.network.margin_requests import MarginRequest
 from keeper.node.wallet_token import WalletToken
 from keeper.settings import keys
 from keeper.standalone.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
+from keeper.standalone.withdrawal import select_transfers
 from keeper.transactions.signing.accounts import account_of
 
 
@@ -23,7 +24,9 @@ from keeper.transactions.signing.accounts import account_of
 def test_a_symbol_selects_the_gas_token_only_on_its_chains(token, chains):
     weth = ((WalletToken(bytes(20), "WETH", 18), 1),)
     holdings = [AccountBalances("guard", bytes(20), chain, 5, weth) for chain in (8453, 137, 31501)]
-    selected = [(step.holding.chain, step.token) for step in withdraw.plan(holdings, token, "all")]
+    selected = [
+        (step.holding.chain, step.token) for step in select_transfers(holdings, token, "all")
+    ]
     assert selected == [(chain, withdraw.NATIVE) for chain in chains]
 
 
@@ -53,7 +56,7 @@ MARGIN = KeeperClaim(ClaimKind.MARGIN, "operator", 1, USDC, 5 * 10**6, "", b"vau
 def test_gas_stays_while_something_remains_to_be_collected(token, has_claims, sent):
     holdings = [AccountBalances("operator", bytes(20), 1, wei, recommended=3) for wei in (10, 2)]
     assert [
-        step.units for step in withdraw.plan(holdings, token, "all", has_claims=has_claims)
+        step.units for step in select_transfers(holdings, token, "all", has_claims=has_claims)
     ] == sent
 
 

@@ -1,4 +1,4 @@
-"""Read an order file field by field, compute its deadline, and print the order.
+"""Read an order file field by field, and compute its deadline.
 
 The file describes a cross-chain order (ERC-7683) for `keeper trade intent open` and `sign`. With
 `health_ppm`, the deadline is the time until which the receiving margin account's health factor is
@@ -12,28 +12,32 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from keeper.cli.common.output import print_json, print_rows
 from keeper.common.abi import word
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.storage.files import read_json
-from keeper.contracts.order import OnchainOrder, OrderTerms, ResolvedOrder
+from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.records.events import address
 from keeper.flows.certified_state import load_state
 from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
 from keeper.flows.terms import read_token
-from keeper.guard.chain_names import chain_id
 from keeper.settings.network import ChainSpec, NetworkSpec
 
 REQUIRED = (
-    "origin", "input_token", "input_amount", "destination", "output_token", "output_amount",
+    "origin",
+    "input_token",
+    "input_amount",
+    "destination",
+    "output_token",
+    "output_amount",
     "recipient",
-)  # fmt: skip
+)
 OPTIONAL = ("fill_within_s", "health_ppm")
 DEFAULT_WITHIN_S, MAX_WITHIN_S = 3_600, 365 * 86_400
 """The limit catches a timestamp that was given as a duration."""
+_ChainLookup = Callable[[str], int | None]
 
 
 def read_object(path: Path) -> dict[str, Any]:
@@ -68,10 +72,8 @@ def _integer(value: object, bits: int) -> int:
     return value
 
 
-def _settler_chain(spec: NetworkSpec, value: object) -> ChainSpec:
-    chain = next(
-        (candidate for candidate in spec.chains if candidate.id == chain_id(str(value)[:40])), None
-    )
+def _settler_chain(spec: NetworkSpec, chain_id: _ChainLookup, value: object) -> ChainSpec:
+    chain = next((one for one in spec.chains if one.id == chain_id(str(value)[:40])), None)
     if chain is None:
         choices = ", ".join(str(candidate.id) for candidate in spec.chains)
         raise ValueError(f"{value!r:.80} is not a chain of this network, which has {choices}")
@@ -117,9 +119,9 @@ def _check_names(row: Mapping[str, Any], where: str) -> None:
 
 
 def read_order(
-    spec: NetworkSpec, row: Mapping[str, Any], where: str
+    spec: NetworkSpec, row: Mapping[str, Any], where: str, chain_id: _ChainLookup
 ) -> tuple[ChainSpec, OrderTerms]:
-    """Return the origin and the order of a JSON object.
+    """Return the origin and the order of a JSON object. `chain_id` reads a chain's name.
 
     Raises:
         ConfigError: a field is unknown, missing or invalid. The message names it.
@@ -132,8 +134,8 @@ def read_order(
             raise ConfigError(f"invalid field {name!r}: {error}", where=where) from None
 
     _check_names(row, where)
-    origin = field("origin", partial(_settler_chain, spec))
-    destination = field("destination", partial(_settler_chain, spec))
+    origin = field("origin", partial(_settler_chain, spec, chain_id))
+    destination = field("destination", partial(_settler_chain, spec, chain_id))
     recipient = field("recipient", partial(_recipient, destination))
     field("fill_within_s", lambda _: within_s(row))
     if "health_ppm" in row:
@@ -206,22 +208,3 @@ def _safe_seconds(home: Path, deposit: RequiredDeposit) -> int:
             remedy="reduce the position, or give fill_within_s",
         )
     return seconds
-
-
-def print_order(resolved: ResolvedOrder, sent: list[str], as_json: bool) -> None:
-    """Print an order, its id and the data that a filler needs."""
-    (fill,) = resolved.fill_instructions
-    value = {
-        "order": resolved.order_id,
-        "origin": resolved.origin_chain,
-        "fill_deadline": resolved.fill_deadline,
-        "destination": fill.destination_chain,
-        "settler": fill.destination_settler,
-        "origin_data": fill.origin_data,
-        "transactions": sent,
-    }
-    if as_json:
-        print_json(value)
-        return
-    rows = [(key, "0x" + v.hex() if isinstance(v, bytes) else v) for key, v in value.items()]
-    print_rows("Order", rows)
