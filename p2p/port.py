@@ -245,10 +245,6 @@ class Network(Protocol):
         """Record how long after the first vote of its view and kind a peer's vote arrived."""
         ...
 
-    def min_round_trip(self, peer: bytes) -> float | None:
-        """Return the minimum recent round trip in seconds, or None if not measured."""
-        ...
-
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known, by peer id."""
         ...

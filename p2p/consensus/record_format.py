@@ -18,6 +18,7 @@ is untrusted: any content that does not match this format raises `StoreError`.
 
 import math
 import zlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any, BinaryIO
@@ -267,14 +268,14 @@ def read_verdict(value: Any) -> Verdict:
 # results of log queries
 
 
-class LogAnswers:
+class LogAnswers(ABC):
     """A log whose query results pass through `_answer`, which records or replays them."""
 
-    def _answer(self, query: str, run_query: Callable[[], Any]) -> Any:
-        raise NotImplementedError
+    @abstractmethod
+    def _answer(self, query: str, run_query: Callable[[], Any]) -> Any: ...
 
-    def _inner(self) -> VoteLog:
-        raise NotImplementedError
+    @abstractmethod
+    def _inner(self) -> VoteLog: ...
 
     def write(self, records: Sequence[Record]) -> None:
         """Forward the records. There is no result to record."""

@@ -604,10 +604,6 @@ class Libp2pNetwork:
         """Record how late a peer's vote arrived."""
         self.gate.record_lateness(peer, seconds)
 
-    def min_round_trip(self, peer: bytes) -> float | None:
-        """Return the minimum recent round trip in seconds, or None if not measured."""
-        return self.gate.min_round_trip(peer)
-
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known."""
         return tuple(

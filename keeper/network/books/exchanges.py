@@ -9,6 +9,7 @@ Bitstamp's "WebSocket API v2", and Crypto.com's "Exchange API v1: book.{instrume
 """
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Annotated, Any, ClassVar, NamedTuple
@@ -67,7 +68,7 @@ def _refusal(cause: object) -> ChannelError:
     return ChannelError(f"it refuses the subscription: {printable(str(cause)[:200])}")
 
 
-class BookChannel:
+class BookChannel(ABC):
     """One connection's view of one coin's book."""
 
     url: ClassVar[str]
@@ -78,10 +79,11 @@ class BookChannel:
         self.coin = coin
         self._top: Top | None = None
 
+    @abstractmethod
     def requests(self) -> list[dict[str, Any]]:
         """Return the messages that subscribe."""
-        raise NotImplementedError
 
+    @abstractmethod
     def receive(self, message: bytes) -> dict[str, Any] | None:
         """Apply the next message, and return the reply that it needs.
 
@@ -89,7 +91,6 @@ class BookChannel:
             ValueError: the message is malformed, refuses the subscription or follows a lost one.
             ReconnectRequest: the exchange asks for a new connection.
         """
-        raise NotImplementedError
 
     def top(self) -> Top | None:
         """Return the book's best prices, whatever their age."""

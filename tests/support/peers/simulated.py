@@ -306,10 +306,6 @@ class SimulatedNetwork:
         """Record how late a peer's vote arrived."""
         self.gate.record_lateness(peer, seconds)
 
-    def min_round_trip(self, peer: bytes) -> float | None:
-        """Return the shortest possible round trip of the simulation."""
-        return 2 * self._wire.faults.delay_s[0] if peer in self.gate.committee else None
-
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known."""
         return self.gate.peers()
