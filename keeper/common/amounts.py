@@ -1,6 +1,7 @@
 """Parse and format decimal amounts exactly."""
 
 import re
+from decimal import Decimal
 
 from keeper.common.errors import ConfigError
 
@@ -58,3 +59,17 @@ def dollars(micro_usd: int) -> str:
     """Return µUSD as dollars and cents, with a fraction of a cent rounded away from zero."""
     whole, cents = divmod((abs(micro_usd) + 9_999) // 10_000, 100)
     return f"{'-' if micro_usd < 0 else ''}${whole:,}.{cents:02}"
+
+
+_WITH_THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
+"""A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
+
+
+def parse_number(text: str) -> Decimal | None:
+    """Return a number such as `-1,250.5`, `1_000` or `1e6`, or None if it is none below 2**256."""
+    digits = text.strip().replace("_", "").replace("−", "-")
+    try:
+        number = Decimal(digits.replace(",", "") if _WITH_THOUSANDS.fullmatch(digits) else digits)
+        return number if number.copy_abs() < 2**256 else None
+    except ArithmeticError:
+        return None

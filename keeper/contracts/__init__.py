@@ -14,6 +14,7 @@ Terms:
 
 import json
 from collections.abc import Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from functools import cache
 from importlib.resources import files
@@ -22,7 +23,7 @@ from typing import Any
 from eth_abi.codec import ABICodec
 from eth_abi.encoding import BytesEncoder
 from eth_abi.exceptions import EncodingError
-from eth_abi.registry import BaseEquals, registry
+from eth_abi.registry import registry
 
 from keeper.common.hashing import keccak
 
@@ -89,14 +90,15 @@ class _ExactBytes(BytesEncoder):
     """Refuses a short `bytesN`. eth-abi would pad it, and turn an address into another account."""
 
     def validate_value(self, value: Any) -> None:
-        super().validate_value(value)
+        super().validate_value(value)  # type: ignore[no-untyped-call]  # eth-abi
         if 8 * len(value) != self.value_bit_size:
             self.invalidate_value(value, msg="it is too short")
 
 
-_REGISTRY = registry.copy()
+_REGISTRY = copy(registry)
 _REGISTRY.unregister_encoder("bytes<M>")
-_REGISTRY.register_encoder(BaseEquals("bytes", with_sub=True), _ExactBytes)
+for _size in range(1, 33):
+    _REGISTRY.register_encoder(f"bytes{_size}", _ExactBytes)
 _CODEC = ABICodec(_REGISTRY)
 
 

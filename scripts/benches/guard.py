@@ -11,9 +11,9 @@ from collections import Counter
 from pathlib import Path
 
 from keeper.cli.guard.backtest import MARGIN_PPM, SPREAD
-from keeper.cli.guard.options import settings_of
 from keeper.common.units import PPM
 from keeper.guard.loans.backtest import BLOCK_S, FIXED_RULE, highest_trigger, random_loan, replay
+from keeper.guard.setup.options import settings_of
 from policies.data.sources import Opening, as_record, prices_in
 from tests.support.figures import at_least, at_most, figure
 

@@ -1,28 +1,15 @@
 """Parse numbers, percentages and chain names typed on the command line."""
 
-import re
 from collections.abc import Collection
 from decimal import MAX_PREC, Context, Decimal
 from difflib import get_close_matches
 
 from keeper.bridges import known
+from keeper.common.amounts import parse_number
 from keeper.common.amounts import parse_units as parse_units
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import chain_id, chain_names
-
-_GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
-"""A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
-
-
-def parse_number(text: str) -> Decimal | None:
-    """Return a number such as `-1,250.5`, `1_000` or `1e6`, or None if it is none below 2**256."""
-    digits = text.strip().replace("_", "").replace("−", "-")
-    try:
-        number = Decimal(digits.replace(",", "") if _GROUPED.fullmatch(digits) else digits)
-        return number if number.copy_abs() < 2**256 else None
-    except ArithmeticError:
-        return None
 
 
 def percent_number(text: str) -> Decimal | None:

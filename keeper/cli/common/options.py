@@ -17,8 +17,8 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.amounts import known_chain, parse_number, percent_number
-from keeper.common.amounts import may_have_decimal_comma, may_have_thousands_point
+from keeper.cli.common.amounts import known_chain, percent_number
+from keeper.common.amounts import may_have_decimal_comma, may_have_thousands_point, parse_number
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -9,26 +10,20 @@ import typer
 from eth_utils.address import to_checksum_address
 from msgspec.structs import replace
 
-from keeper.cli.common.amounts import parse_number
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.options import AMOUNT, amount_option, duration_option, percent_option
 from keeper.cli.common.output import Home, JsonFlag, console
 from keeper.cli.guard import report
-from keeper.cli.guard.accounts import AccountOptions
 from keeper.cli.guard.choices import choices_file, decided_plan
-from keeper.cli.guard.options import (
-    DEFAULT_FLOOR,
-    DEFAULT_TARGET,
-    Address,
-    Floor,
-    Target,
-)
+from keeper.cli.guard.options import Address, Floor, Target
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
+from keeper.common.amounts import parse_number
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.setup.accounts import AccountOptions
 from keeper.guard.setup.adoption import MAX_DAYS, MIN_DAYS, with_options
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import read_orders, save_copies, usable_copies
@@ -38,6 +33,7 @@ from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
 from keeper.guard.setup.loan_ends import read_confirmed_facts
+from keeper.guard.setup.options import DEFAULT_FLOOR, DEFAULT_TARGET
 from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
 from keeper.guard.setup.signing.grant import grant_orders
@@ -251,7 +247,8 @@ async def add(
     for name in names:
         source, orders = copied.get(name, (None, []))
         defaults = source.settings if source else None
-        account, rows = await settings.account(guard, intent, name, defaults)
+        describe = partial(report.explanation_in, guard)
+        account, rows = await settings.account(guard, intent, name, defaults, describe)
         accounts.append(account)
         reports.append(rows)
         copies.append(usable_copies(guard, account, orders) if copied else [])

@@ -17,16 +17,7 @@ from rich.progress import Progress
 from keeper.cli.common.options import PERCENT, duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.cli.guard import pair_backtest
-from keeper.cli.guard.options import (
-    DEFAULT_DAILY_LIMIT,
-    DEFAULT_FLOOR,
-    DEFAULT_TARGET,
-    DailyLimit,
-    Floor,
-    Target,
-    parse_millionths,
-    settings_of,
-)
+from keeper.cli.guard.options import DailyLimit, Floor, Target
 from keeper.cli.policy.backtest import ScenarioOption, source_of
 from keeper.cli.policy.options import (
     ColumnOption,
@@ -52,6 +43,13 @@ from keeper.guard.loans.backtest import (
 )
 from keeper.guard.margin.backtest import TICK_S, replay_pairs
 from keeper.guard.rescue import AUTO, GuardSettings
+from keeper.guard.setup.options import (
+    DEFAULT_DAILY_LIMIT,
+    DEFAULT_FLOOR,
+    DEFAULT_TARGET,
+    parse_millionths,
+    settings_of,
+)
 from policies.api import COLLATERAL, DEBT, MarketView, legs_of
 from policies.backtest.trial import load
 from policies.data.holdings import market_of

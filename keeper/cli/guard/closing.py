@@ -17,7 +17,7 @@ from keeper.cli.common.output import (
     print_json,
     print_rows,
 )
-from keeper.cli.guard.groups import GroupName, named_group
+from keeper.cli.guard.groups import GroupName
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import approx_dollars, duration
 from keeper.common.timing.clock import CLOCK
@@ -34,6 +34,7 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.pairs import named_group
 
 SLICE_S = 9
 """The usual time of one slice: an order and a reading on each side."""

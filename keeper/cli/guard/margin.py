@@ -1,8 +1,4 @@
-"""`keeper guard key`, and what `add` needs for margin accounts.
-
-`GuardContext.section` returns a venue's name as its section in keeper.toml spells it. `inspect`
-calls a function with a temporary guard that has read all accounts, or none with `read=False`.
-"""
+"""`keeper guard key`: approve the guard's agent wallet at Hyperliquid."""
 
 import secrets
 from pathlib import Path
@@ -14,89 +10,17 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
-from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT
 from keeper.common.crypto import ecdsa
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import parse_address_option, read_bytes
 from keeper.common.timing.clock import CLOCK
-from keeper.common.units import PPM
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
-from keeper.guard.margin.directory import AllVenues
-from keeper.guard.margin.state import MarginState
-from keeper.guard.margin.venue import MarginVenue
-from keeper.guard.port import GuardedVenue
-from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.status import AccountStatus
+from keeper.guard.setup.exchange_accounts import exchange_of
 from keeper.venues.hyperliquid import signing
 
-DEFAULTS = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=int(DEFAULT_DAILY_LIMIT) * PPM)
-"""The target is automatic: a loan's default of 1.5 would hold a third of the value as margin."""
 AGENT_NAME = "flowkeeper"
-
-
-def _exchange(running: Guard, venue: str) -> GuardedVenue | None:
-    assert isinstance(running.venues, AllVenues)
-    return running.venues.exchange(venue)
-
-
-async def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
-    """Return the full name of the account that `--venue` means.
-
-    Raises:
-        ConfigError: the owner has no such account, or several and none is named.
-    """
-    section, _, name = venue.partition("/")
-    section = guard.section(section)
-    with guard.open_database() as store:
-        if any(
-            (guarded.owner, guarded.venue) == (owner, guard.section(venue))
-            for guarded in store.guarded_accounts()
-        ):
-            return guard.section(venue)
-
-    async def names(running: Guard) -> list[str] | None:
-        exchange = _exchange(running, section)
-        return await exchange.account_names(owner) if isinstance(exchange, MarginVenue) else None
-
-    account_names = await guard.inspect(names, read=False)
-    if account_names is None:
-        return venue
-    matching = [candidate for candidate in account_names if name.lower() in ("", candidate.lower())]
-    matching = [candidate for candidate in matching if candidate != "spot"] or matching
-    if len(matching) == 1:
-        return guard.section(f"{section}/{matching[0]}")
-    problem = "several accounts" if matching else f"no account {name!r}" if name else "no position"
-    choices = ", ".join(f"{section}/{candidate}" for candidate in account_names)
-    raise ConfigError(
-        f"0x{owner.hex()} has {problem} at {section}",
-        where="--venue",
-        remedy=f"choose one of {choices}"
-        if account_names
-        else "check the address; a sub-account has its own",
-    )
-
-
-def check_account(status: AccountStatus) -> None:
-    """Refuse a margin account that the guard cannot act on.
-
-    Raises:
-        ConfigError: its mode is not supported, or `--from` names funds without a route.
-    """
-    # `planned` is the planner's input: the account's `state` and its funding `sources`.
-    if status.planned is None or not isinstance(status.planned.state, MarginState):
-        return
-    if reason := status.planned.state.account.unsupported:
-        raise ConfigError(reason, where=status.account.venue)
-    routes = {source.id for source in status.planned.sources}
-    for chain, asset in status.account.sources:
-        if f"deposit {chain}" not in routes or asset.rstrip(b"\0") != b"USDC":
-            raise ConfigError(
-                f"no route takes these funds from chain {chain} to {status.account.venue}",
-                where="--from",
-                remedy="Hyperliquid's main perp DEX takes USDC from a CCTP chain with an endpoint",
-            )
 
 
 @asynchronous
@@ -139,7 +63,7 @@ async def key(
     user, nonce = "0x" + owners.pop().hex(), nonce or CLOCK.unix_ms()
 
     async def approve(running: Guard) -> dict[str, Any]:
-        exchange = _exchange(running, venue)
+        exchange = exchange_of(running, venue)
         if not isinstance(exchange, HyperliquidVenue):
             remedy = "the other exchanges take an API key: see docs/how-to/guard-derivatives.md"
             raise ConfigError(f"{venue} has no agent wallets", remedy=remedy)

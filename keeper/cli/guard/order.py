@@ -19,7 +19,6 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json
-from keeper.cli.guard.options import parse_millionths
 from keeper.cli.guard.owner_wallet import hex_option, keeper_verdict
 from keeper.cli.guard.unwind_helper import deploy_unwind_helper
 from keeper.common.abi import calldata
@@ -31,6 +30,7 @@ from keeper.contracts import encode_call
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.options import parse_millionths
 from keeper.guard.setup.signing.page_server import ask_in_browser
 from keeper.guard.setup.signing.requests import OwnerRequests, unwind_cancel_call
 from keeper.guard.setup.signing.unwind_page import expiry_text, signing_page

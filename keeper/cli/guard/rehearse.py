@@ -18,7 +18,6 @@ from keeper.cli.common.onchain import print_progress, session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, percent_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.cli.guard import report
-from keeper.cli.guard.accounts import AccountOptions
 from keeper.cli.guard.add import parse_choices
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.common.errors import ConfigError
@@ -27,6 +26,7 @@ from keeper.common.hex_input import parse_address_option
 from keeper.guard.planner import covered_fall
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.service import Guard
+from keeper.guard.setup.accounts import AccountOptions
 from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.difference import OrderPlan, plan_orders
 from keeper.guard.setup.edits import IntentEdit
@@ -147,7 +147,9 @@ async def _plan(
         if venue
         else [one.venue for one in await find_accounts(guard, owner)]
     )
-    accounts = [(await settings.account(guard, intent, name, None))[0] for name in names]
+    accounts = [
+        (await settings.account(guard, intent, name, None, lambda *_: None))[0] for name in names
+    ]
     facts = await read_facts(guard, accounts, signer, edit.funds or ())
     intent = settings.apply(facts.intent, accounts, is_whole=not venue)
     plan = plan_orders(

@@ -10,7 +10,6 @@ from keeper.bridges.port import BridgeCall
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.output import Home, console, print_rows
-from keeper.cli.guard import groups
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.owner_wallet import (
     DEFAULT_PORT,
@@ -29,6 +28,7 @@ from keeper.guard.orders import calls
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import owners_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
+from keeper.guard.setup.pairs import drop_groups
 from keeper.guard.setup.records import exclude
 from keeper.guard.setup.revocation import chain_of, sent_on, undone_cancellations
 from keeper.guard.setup.signing.requests import OwnerRequests, unwind_cancel_call
@@ -105,7 +105,7 @@ async def remove(
         store.remove_account(account)
         is_excluded = exclude(store, owner, account.venue)
         forget_draft(draft_file(guard, signer), [account.venue])
-        groups.drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
+        drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
     place = f" at {account.venue}, where a loan raises no alert" * is_excluded
     console().print(f"{to_checksum_address(owner)} is no longer under guard{place}", markup=False)
     for warning in bridge_warnings(guard.settings, account.key):

@@ -1,7 +1,6 @@
 """`keeper guard confirm PAIR`: record that the coins which have left a pair are sold."""
 
 from keeper.cli.common.output import console
-from keeper.cli.guard.groups import named_group
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.guard.margin.delta_advice import sold_size
 from keeper.guard.margin.group_status import GroupStatus
@@ -9,6 +8,7 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio.view import size_text
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.pairs import named_group
 
 
 async def confirm_sale(guard: GuardContext, name: str) -> None:

@@ -17,13 +17,10 @@ There is no trusted dealer, secrets are encrypted in transit, and key files are 
 failed ceremony names the missing or faulty members; only a new key can be made without them.
 """
 
-import os
-import time
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-import trio
 import typer
 from eth_utils.address import to_checksum_address
 
@@ -31,26 +28,19 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.cli.network.resume import resume
-from keeper.common.errors import ConfigError, LocalError
-from keeper.common.storage.files import read_file, replace_file
-from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH, config_labels
+from keeper.common.errors import ConfigError
+from keeper.network.deploy.operator_ceremony import (
+    CeremonyHome,
+    ceremony_plan,
+)
 from keeper.network.epoch import committee_files
-from keeper.network.epoch.ceremony import GeneratedKey, key_of, supersedes
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
-from keeper.node.earlier_home import mark_imported
-from keeper.settings import config, keys, network
+from keeper.settings import config, network
 from p2p.frost import keyfile
-from p2p.frost.ceremony import Ceremony, CeremonyTiming, Completed, Failed
-from p2p.frost.ceremony_service import run_ceremony
-from p2p.frost.keys import GroupKey, KeyShare
-from p2p.frost.secret import Secret
-from p2p.frost.transcript import CeremonyTerms, Recovery
+from p2p.frost.ceremony import CeremonyTiming
+from p2p.frost.keys import KeyShare
 from p2p.identity import peer_id_text
-from p2p.transport.host import Libp2pNetwork
-from p2p.transport.multiaddrs import endpoint, is_loopback, wildcard_for
-
-MAX_RECOVERY_BYTES = 64 << 20
-"""Size limit of a ceremony's recovery record."""
+from p2p.transport.multiaddrs import endpoint
 
 RESHARE_LIMIT = (
     "A thief of a member's operator key, identity key, home or backup can also open its new share."
@@ -76,11 +66,6 @@ Linger = Annotated[
 QuickKeys = Annotated[bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")]
 
 
-def _open_home(home: Path) -> tuple[config.Config, keys.Keys]:
-    settings = config.load(home.resolve())
-    return settings, keys.load(settings.keys, settings.password())
-
-
 def _write(path: Path, text: str) -> None:
     try:
         with path.open("x") as file:
@@ -102,27 +87,10 @@ def join(
     """Write this operator's card (its signed address), which `create` needs from each member."""
     multiaddr = address.strip().partition("/p2p/")[0]
     endpoint(multiaddr)
-    settings, own_keys = _open_home(home)
-    card = Card.make(network.load(settings.network_file).id, own_keys, multiaddr)
+    operator = CeremonyHome(home)
+    card = Card.make(network.load(operator.settings.network_file).id, operator.keys, multiaddr)
     _write(out, card.to_json())
     typer.echo(f"{out}: {to_checksum_address(card.address)} {peer_id_text(card.peer_id)}")
-
-
-def _plan_of(
-    spec: network.NetworkSpec, epoch: int, cards: tuple[Card, ...], files: committee_files.KeyFiles
-) -> CeremonyPlan:
-    """Return an epoch's plan. If this home has that epoch's key, the plan keeps the key's label."""
-
-    def labelled(label: int) -> CeremonyPlan:
-        return CeremonyPlan(spec.id, epoch, spec.with_rule_set(label).digest(), cards)
-
-    # A network from before that label keeps its own, as its earlier releases did by default.
-    new = labelled(spec.rule_set if epoch == FIRST_EPOCH else min(spec.rule_set, CONFIG_LABEL))
-    record = files.read_record()
-    if record is None:
-        return new
-    plans = map(labelled, config_labels(spec))
-    return next((plan for plan in plans if plan.config == record.terms.config), new)
 
 
 @app.command()
@@ -139,7 +107,7 @@ def create(
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     member_cards = tuple(Card.load(path) for path in cards)
-    plan = _plan_of(spec, epoch, member_cards, committee_files.KeyFiles(settings.keys, epoch))
+    plan = ceremony_plan(spec, epoch, member_cards, committee_files.KeyFiles(settings.keys, epoch))
     _write(out, plan.to_json())
     _show(plan, as_json)
 
@@ -155,16 +123,9 @@ def accept(
     as_json: JsonFlag = False,
 ) -> None:
     """Sign the config hash, take part in the key generation, and store the encrypted share."""
-    settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
-    files = committee_files.KeyFiles(settings.keys, plan.epoch)
-    files.require_absent()
-    outcome = _run(plan, own_keys, settings, CeremonyTiming(join_s=wait, linger_s=linger))
-    kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
-    files.save(outcome.share, outcome.recovery, settings.password().encode(), kdf_cost)
-    others = [card.dial_address for card in plan.cards if card.peer_id != own_keys.peer_id]
-    files.addresses.touch(mode=0o600)
-    replace_file(files.addresses, "\n".join((*others, "")).encode())
-    _print_key("The committee has a key", plan, files, outcome.share, as_json)
+    operator, plan = _confirmed(home, plan_file, config_hash, quick_keys)
+    share = run_async(operator.generate, plan, CeremonyTiming(join_s=wait, linger_s=linger))
+    _print_key("The committee has a key", plan, operator.files(plan.epoch), share, as_json)
 
 
 @app.command()
@@ -200,54 +161,13 @@ def reshare(
     This protects only against a share that has leaked without its home's other keys. Those keys
     also open the new shares, so after the theft of a home or a backup, replace that member.
     """
-    settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
-    files = committee_files.KeyFiles(settings.keys, plan.epoch)
-    newest = max((one.epoch for one in committee_files.KeyFiles.all(settings.keys)), default=0)
-    if plan.epoch < newest and not earlier_key:
-        raise ConfigError(
-            f"the file is of epoch {plan.epoch}, but this home has a key of epoch {newest}",
-            remedy=f"run `keeper network committee create --epoch {newest}`; if that key is not in"
-            " use yet, run `keeper network committee reshare --earlier-key`",
-        )
-    _require_same_committee(plan, files)
-    password = settings.password().encode()
-    share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
-    old = share.group if share is not None else _read_group_key(group_file)
-    terms = plan.terms(old, _parse_members(dealers))
-    if share is None and plan.seat_of(own_keys) in terms.dealers:
-        raise ConfigError("this home has no key share to reshare", where="--dealers")
+    operator, plan = _confirmed(home, plan_file, config_hash, quick_keys)
+    if not earlier_key:
+        operator.require_newest(plan)
     timing = CeremonyTiming(join_s=wait, linger_s=linger)
-    outcome = _run(plan, own_keys, settings, timing, terms, share)
-    kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
-    for path in files.replace(outcome.share, outcome.recovery, password, kdf_cost):
-        console(err=True).print(f"retired: {path}")
+    share = run_async(operator.reshare, plan, timing, _parse_members(dealers), group_file)
     typer.echo(RESHARE_LIMIT, err=True)
-    _print_key("The key was reshared", plan, files, outcome.share, as_json)
-
-
-def _require_same_committee(plan: CeremonyPlan, files: committee_files.KeyFiles) -> None:
-    """Refuse a resharing whose shares no keeper of the key's committee could use."""
-    record = files.read_record()  # without one, the dealers refuse
-    if record is None or (terms := record.terms).config == plan.config:
-        return
-    peers = ", ".join(map(peer_id_text, terms.hosts))
-    raise ConfigError(
-        f"the committee file is not that of the key of epoch {plan.epoch}",
-        remedy=f"run `keeper network committee create --epoch {plan.epoch}` in this home,"
-        f" with the cards of all these peers, in this order: {peers}",
-    )
-
-
-def _read_group_key(path: Path | None) -> GroupKey:
-    if path is None:
-        raise ConfigError(
-            "this home has no key share of this epoch",
-            remedy="give another member's group-<epoch>.bin with --group",
-        )
-    try:
-        return GroupKey.decode(read_file(path))
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"not a group key: {error}", where=str(path)) from error
+    _print_key("The key was reshared", plan, operator.files(plan.epoch), share, as_json)
 
 
 def _parse_members(text: str) -> tuple[int, ...]:
@@ -261,63 +181,15 @@ def _parse_members(text: str) -> tuple[int, ...]:
         ) from error
 
 
-def _load_confirmed_plan(
-    home: Path, plan_file: Path, config_hash: str
-) -> tuple[config.Config, keys.Keys, CeremonyPlan]:
+def _confirmed(
+    home: Path, plan_file: Path, config_hash: str, quick_keys: bool
+) -> tuple[CeremonyHome, CeremonyPlan]:
     """Open the home and the committee file, and have the operator confirm its hash."""
-    settings, own_keys = _open_home(home)
-    plan = CeremonyPlan.load(plan_file)
-    spec = network.load(settings.network_file)
-    known = {spec.with_rule_set(label).digest() for label in config_labels(spec)}
-    if plan.network != spec.id or plan.parameters not in known:
-        raise ConfigError(
-            "the committee file is for another network or other parameters",
-            where=str(plan_file),
-            remedy=f"compare it with {settings.network_file}",
-        )
+    cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
+    operator = CeremonyHome(home, cost, console(err=True).print)
+    plan = operator.read_plan(plan_file)
     _confirm_config_hash(plan, config_hash, plan_file)
-    return settings, own_keys, plan
-
-
-def _run(
-    plan: CeremonyPlan,
-    own_keys: keys.Keys,
-    settings: config.Config,
-    timing: CeremonyTiming,
-    terms: CeremonyTerms | None = None,
-    share: KeyShare | None = None,
-) -> Completed:
-    """Run a ceremony to completion. Resharing passes its own `terms` and the old `share`.
-
-    Raises:
-        LocalError: the ceremony failed; the message names the members at fault.
-    """
-    listen, announced = settings.p2p.listen, plan.cards[plan.seat_of(own_keys)].listen
-    if is_loopback(listen) and not is_loopback(announced):
-        # Peers dial the card's public address, so listen on all interfaces, at the same port.
-        listen = wildcard_for(announced, endpoint(listen)[1])
-    ceremony = Ceremony(
-        terms or plan.terms(),
-        Secret(own_keys.identity),
-        random_bytes=os.urandom,
-        timing=timing,
-        share=share,
-        # The sequence number of the first message lets peers ignore one from before a restart.
-        hello_number=time.time_ns(),
-    )
-    outcome = run_async(
-        _run_over_p2p, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen
-    )
-    if isinstance(outcome, Failed):
-        remedy = "no key was generated: repeat when these members are back, or without them"
-        if terms is not None:
-            remedy = "the shares are unchanged: repeat when these members are back"
-        raise LocalError(
-            "; ".join(f"{plan.name_of(member)} {fault}" for member, fault in outcome.faults),
-            where=f"ceremony of epoch {plan.epoch}",
-            remedy=remedy,
-        )
-    return outcome
+    return operator, plan
 
 
 def _print_key(
@@ -349,25 +221,6 @@ def _confirm_config_hash(plan: CeremonyPlan, config_hash: str, where: Path) -> N
     typer.confirm("Do all operators see this config hash?", abort=True)
 
 
-async def _run_over_p2p(
-    ceremony: Ceremony, plan: CeremonyPlan, seat: int, seed: bytes, listen: str
-) -> Completed | Failed:
-    others = tuple(card.dial_address for i, card in enumerate(plan.cards) if i != seat)
-    host = Libp2pNetwork(seed, listen, others)
-    host.set_roles(committee=frozenset(ceremony.terms.hosts), bonded=frozenset())
-    err = console(err=True)
-
-    def on_wait(peers: object) -> None:
-        names = ", ".join(plan.name_of(member) for member in ceremony.missing)
-        err.print(f"{ceremony.step.name.lower()}: waiting for {names or 'nobody'}")
-
-    async with trio.open_nursery() as nursery:
-        await nursery.start(host.run)
-        outcome = await run_ceremony(ceremony, host, on_wait)
-        nursery.cancel_scope.cancel()
-    return outcome
-
-
 @app.command()
 def status(home: Home, as_json: JsonFlag = False) -> None:
     """Show the shares this home holds, and check each against its public record.
@@ -376,11 +229,7 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
     FROST identifier, which is `member` + 1, and `record` is `sound` if the public record is valid
     and restores this share.
     """
-    settings, own_keys = _open_home(home)
-    rows = []
-    for files in committee_files.KeyFiles.all(settings.keys):
-        share = keyfile.load_key_share(files.share, settings.password().encode())
-        rows.append(_row(files, share, own_keys))
+    rows = CeremonyHome(home).shares()
     if as_json:
         print_json(rows)
         return
@@ -393,34 +242,6 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
         print_rows(f"Epoch {row['epoch']}", row.items())
 
 
-def _row(
-    files: committee_files.KeyFiles, share: KeyShare, own_keys: keys.Keys
-) -> dict[str, object]:
-    group: GroupKey = share.group
-    record_status = (
-        f"absent: keeper network committee recover, with {files.record.name} of another member"
-    )
-    if files.record.exists():
-        try:
-            recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY_BYTES)).recover_share(
-                Secret(own_keys.identity)
-            )
-            record_status = (
-                "sound" if recovered.signing_share == share.signing_share else "of another key"
-            )
-        except ValueError as error:
-            record_status = f"damaged: {error}"
-    return {
-        "epoch": files.epoch,
-        "member": share.identifier - 1,
-        "identifier": share.identifier,
-        "signers": f"{group.min_signers} of {group.max_signers}",
-        "group_key": "0x" + group.x_only.hex(),
-        "share": str(files.share),
-        "record": record_status,
-    }
-
-
 @app.command()
 def recover(
     record: Annotated[
@@ -429,51 +250,7 @@ def recover(
     home: Home,
 ) -> None:
     """Recover this member's lost or outdated share from the ceremony's public record."""
-    settings, own_keys = _open_home(home)
-    try:
-        recovery = Recovery.decode(read_file(record, MAX_RECOVERY_BYTES))
-        share = recovery.recover_share(Secret(own_keys.identity))
-    except ValueError as error:
-        raise ConfigError(
-            f"cannot recover a share from it: {error}",
-            where=str(record),
-            remedy="run this in the home of a member that took part in that ceremony; the other"
-            " keepers then fetch the record from it",
-        ) from error
-    files = committee_files.KeyFiles(settings.keys, recovery.terms.epoch)
-    if not any(committee_files.KeyFiles.all(settings.keys)):
-        mark_imported(settings.keys)
-    password = settings.password().encode()
-    if _is_superseded(files, (share, recovery), own_keys):
-        files.replace(share, recovery, password, keyfile.PRODUCTION_KDF_COST)
-        typer.echo("The earlier share is retired. Restart the keeper if it runs.", err=True)
-    elif files.share.exists() and _has_other_key(files, share):
-        files.add_copy(recovery)
-        typer.echo(f"The record is stored. The keeper uses it if epoch {files.epoch} gets its key.")
-        return
-    else:
-        files.restore(share, recovery, password)
-    member, key = share.identifier - 1, share.group.x_only.hex()
-    typer.echo(f"{files.share}: the share of member {member} in the key 0x{key}")
-
-
-def _is_superseded(
-    files: committee_files.KeyFiles, given: GeneratedKey, own_keys: keys.Keys
-) -> bool:
-    """Return whether a home's share is of a given share's key, and of an earlier ceremony."""
-    if (record := files.read_record()) is None:
-        return False
-    with suppress(ValueError):
-        share = record.recover_share(Secret(own_keys.identity))
-        return key_of(share) == key_of(given[0]) and supersedes(given, share, record)
-    return False
-
-
-def _has_other_key(files: committee_files.KeyFiles, share: KeyShare) -> bool:
-    with suppress(ValueError):
-        record = files.read_record()
-        return record is not None and record.public_key() != share.group.verifying_key
-    return False
+    typer.echo(CeremonyHome(home, announce=partial(typer.echo, err=True)).recover(record))
 
 
 app.command()(resume)

@@ -8,12 +8,12 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli import main
-from keeper.cli.guard.options import parse_millionths
 from keeper.cli.main import app
 from keeper.cli.network import peers
 from keeper.cli.network.bond import parse_address_option
 from keeper.common.errors import ConfigError
 from keeper.flows.certified_state import account_id
+from keeper.guard.setup.options import parse_millionths
 from keeper.settings import config
 from keeper.settings.promotion import promote_home
 from tests.support.models.clearing import NETWORK

@@ -5,14 +5,13 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli.guard.accounts import parse_source
-from keeper.cli.guard.options import settings_of
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.guard.doctor import grade_account
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.setup.options import parse_source, settings_of
 from keeper.guard.status import AccountStatus
 from keeper.node.doctor.finding import Grade
 from keeper.settings import keys

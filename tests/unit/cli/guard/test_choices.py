@@ -9,9 +9,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from keeper.cli.guard.choices import PlanEditor, decided_plan
+from keeper.cli.guard.choices import decided_plan
 from keeper.guard.setup.drafts import draft_file
 from keeper.guard.setup.edits import IntentEdit
+from keeper.guard.setup.signing.choices import PlanEditor
 from keeper.guard.setup.signing.form import funds_id
 from keeper.guard.setup.signing.grant import resumed
 from keeper.guard.setup.text import order_title

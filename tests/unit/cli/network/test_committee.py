@@ -13,7 +13,7 @@ from keeper.cli.network import committee
 from keeper.common.errors import KeyFileError
 from keeper.common.units import ChainId
 from keeper.network.epoch.ceremony import load_share, save_share
-from keeper.settings import config, home
+from keeper.settings import home
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
 from tests.support.signing.ceremony import Ceremonies
 from tests.support.signing.committee_keys import KeyedCommittee
@@ -41,7 +41,7 @@ def test_a_share_is_restored_with_its_public_files(
     )
     net = Ceremonies(2, 3).run()
     member = replace(created, identity=net.seeds[0].reveal())
-    monkeypatch.setattr(committee, "_open_home", lambda _: (config.load(folder), member))
+    monkeypatch.setattr("keeper.settings.keys.load", lambda *_: member)
     recovery.write_bytes(net.recovery().encode())
     arguments = ("recover", recovery, "--home", folder)
     for lost in (NAMES, NAMES[1:], NAMES[:1]):  # all, all but the share, the share alone

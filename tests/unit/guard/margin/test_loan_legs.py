@@ -7,7 +7,6 @@ from decimal import Decimal
 import pytest
 from msgspec import structs
 
-from keeper.cli.guard.groups import _check_loans, _Found
 from keeper.common.errors import ConfigError
 from keeper.common.storage.store import Store
 from keeper.common.units import USD
@@ -20,6 +19,7 @@ from keeper.guard.planner import PlannedAccount
 from keeper.guard.planner.model import Usage
 from keeper.guard.port import AccountReading, ForcedFill, FundingSource, LiquidationEvent
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
+from keeper.guard.setup.pairs import FoundLeg, _check_loans
 from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 
@@ -83,7 +83,7 @@ def test_withdrawn_collateral_is_never_followed():
 
 def test_a_loop_is_refused_by_name():
     with pytest.raises(ConfigError, match="aave:wstETH cannot be a leg: the loan owes WETH"):
-        _check_loans(PAIR, [_Found(LONG, Decimal(2_400), margin_account_of(loan(WETH)))])
+        _check_loans(PAIR, [FoundLeg(LONG, Decimal(2_400), margin_account_of(loan(WETH)))])
 
 
 def test_a_short_is_reduced_by_no_more_than_the_loan_can_sell():

@@ -6,7 +6,6 @@ from decimal import Decimal
 import pytest
 from msgspec import structs
 
-from keeper.cli.guard.groups import _aimed_at
 from keeper.common.units import PPM, USD
 from keeper.guard.history import Usage
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
@@ -15,6 +14,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import AccountReading
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod, RescueState
+from keeper.guard.setup.pairs import _aimed_at
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 LONG, SHORT, PRICE, BAND = b"l", b"s", 2_000, 0.05

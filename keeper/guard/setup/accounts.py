@@ -1,26 +1,23 @@
 """Give an account the settings of `keeper guard add`: floor, target, limit and sources."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from eth_utils.address import to_checksum_address
 from msgspec.structs import replace
 
-from keeper.cli.guard import margin, report
-from keeper.cli.guard.options import (
-    settings_of,
-)
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import ratio, round_up
-from keeper.common.units import NO_DEBT, USD, ChainId, symbol
-from keeper.guard.chain_names import chain_id
+from keeper.common.units import NO_DEBT, USD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import ANY_OWN_FUNDS, needed_limit
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
+from keeper.guard.setup.exchange_accounts import EXCHANGE_DEFAULTS, account_venue, check_account
 from keeper.guard.setup.intent import FOLLOWS_LOAN, Intent
+from keeper.guard.setup.options import parse_source, settings_of
 from keeper.guard.setup.search import (
     new_account,
 )
@@ -68,13 +65,14 @@ class AccountOptions:
             sources=accounts[0].sources if self.sources else intent.sources,
         )
 
-    async def account(
+    async def account[Report](
         self,
         guard: GuardContext,
         intent: Intent,
         venue: str,
         defaults: GuardSettings | None,
-    ) -> tuple[GuardedAccount, report.Rows]:
+        describe: Callable[[Guard, AccountStatus], Report],
+    ) -> tuple[GuardedAccount, Report]:
         """Return an account with its new settings, and its report. Nothing is stored.
 
         Args:
@@ -82,12 +80,11 @@ class AccountOptions:
             intent: that of the account's address.
             venue: its `--venue`.
             defaults: the settings in a copy of orders, which replace the stored ones.
+            describe: makes the report, while a guard has the account.
         """
         owner, is_exchange = intent.owner, guard.is_exchange(venue)
         name = (
-            await margin.account_venue(guard, owner, venue)
-            if is_exchange
-            else guard.propose_venue(venue)
+            await account_venue(guard, owner, venue) if is_exchange else guard.propose_venue(venue)
         )
         with guard.open_database() as store:
             guarded = {(one.owner, one.venue): one for one in store.guarded_accounts()}
@@ -101,11 +98,11 @@ class AccountOptions:
             everything = [text.lower() for text in self.sources] == ["all"]
             sources = () if everything else tuple(map(parse_source, self.sources))
             sources = sources if is_exchange else guard.bridged_sources(sources)
-        settings = typed(earlier or (margin.DEFAULTS if is_exchange else None))
+        settings = typed(earlier or (EXCHANGE_DEFAULTS if is_exchange else None))
         account = GuardedAccount(owner, name, settings, sources)
         is_default = not (earlier or self.limit or intent.of(name).daily_limit)
 
-        async def explain_new(running: Guard) -> report.Rows:
+        async def explain_new(running: Guard) -> Report:
             def change(settings: GuardSettings) -> AccountStatus:
                 nonlocal account
                 account = replace(account, settings=settings)
@@ -120,9 +117,9 @@ class AccountOptions:
                 needed = _fitted_limit(status)
                 if needed > account.settings.daily_limit:
                     status = change(replace(account.settings, daily_limit=needed))
-            margin.check_account(status)
+            check_account(status)
             _check_change(status, stored, is_exchange=is_exchange)
-            return report.explanation_in(guard, running, status)
+            return describe(running, status)
 
         await guard.session.check_chain_ids()
         rows = await guard.inspect(explain_new, account)
@@ -142,21 +139,6 @@ def _fitted_limit(status: AccountStatus) -> int:
         margin_needed = state.shocked(CRASH_PPM).needs(ANY_OWN_FUNDS, status.decision.target_ppm)
         dollars = max(dollars, margin_needed // USD)
     return round_up(dollars) * USD
-
-
-def parse_source(text: str) -> tuple[ChainId, bytes]:
-    """Return (chain, asset) of `42161:USDC` or `arbitrum:USDC`.
-
-    Raises:
-        ConfigError: it has another form.
-    """
-    name, colon, asset = text.partition(":")
-    chain = chain_id(name)
-    if not colon or chain is None or not asset.isascii() or not 0 < len(asset) <= 32:
-        raise ConfigError(
-            f"{text!r} is not CHAIN:ASSET", where="--from", remedy="for example 42161:USDC"
-        )
-    return chain, symbol(asset)
 
 
 def _check_change(
