@@ -401,11 +401,6 @@ def balance_data(order: bytes) -> bytes:
     return selector("Standby", "locks") + order
 
 
-def claimed_data(order: bytes, payee: bytes) -> bytes:
-    """Return the call whose result is two words: the payee's claimed fills and premiums."""
-    return selector("Standby", "claimed") + _words(order, payee)
-
-
 def requests_data() -> bytes:
     """Return the call whose result is the number of requests that all orders have had."""
     return selector("Standby", "requests")

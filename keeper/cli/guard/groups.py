@@ -21,7 +21,7 @@ from keeper.guard.portfolio.view import micro
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.options import parse_millionths
 from keeper.guard.setup.pairs import (
-    PairTerms,
+    PairOptions,
     draft_pair,
     drop_groups,
     group_rows,
@@ -137,7 +137,7 @@ async def pair(
             f"{target_delta!r} is not a number", where="--target-delta", remedy=remedy
         )
 
-    terms = PairTerms(
+    terms = PairOptions(
         parse_millionths(band, "--band", "1", "1000000000") if band else 0,
         target,
         micro(limit),

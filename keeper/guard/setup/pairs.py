@@ -64,7 +64,7 @@ class FoundLeg:
 
 
 @dataclass(frozen=True, slots=True)
-class PairTerms:
+class PairOptions:
     """The options of `keeper guard pair`. A band of 0 means the default."""
 
     band_uusd: int
@@ -121,7 +121,7 @@ class PairDraft:
             yield f"--carry-alert cannot raise an alert, because {cause}"
 
 
-async def draft_pair(guard: GuardContext, texts: Sequence[str], terms: PairTerms) -> PairDraft:
+async def draft_pair(guard: GuardContext, texts: Sequence[str], terms: PairOptions) -> PairDraft:
     """Return the group of some named legs at their present sizes.
 
     Raises:
