@@ -31,6 +31,7 @@ from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher
 from keeper.network.epoch.committee_files import card_addresses
 from keeper.network.epoch.manager import EpochManager
+from keeper.network.live.history import AuctionHistory
 from keeper.network.live.page import LivePage
 from keeper.network.objects import GuardsStatus
 from keeper.network.recorder import CompetitionRecorder
@@ -144,12 +145,13 @@ class Node(BaseNode):
             hub = self.chains[network.hub]
             self.chains |= bitcoin_chains(network, config.endpoints, self.store, hub)
         register_call_metrics(self.metrics, self.chains)
+        history = AuctionHistory(self.store)
         self.watchers = {
             chain.id: Watcher(
                 chain,
                 self.chains[chain.id],
                 self._newest_cut(chain.id),
-                IndexStore(self.store, chain),
+                IndexStore(self.store, chain, history.add_logs),
             )
             for chain in network.chains
         }
@@ -248,7 +250,9 @@ class Node(BaseNode):
         self._add_overview(
             self.dashboard.accounts, subject=history_subject, sources=[self._standby_report]
         )
-        self.live_page = LivePage(self.parts, self.epochs, self.overview)
+        self.live_page = LivePage(
+            self.parts, self.epochs, self.overview, self.dashboard.accounts, history, self._events
+        )
 
     def _gas_monitor(self, evm_chains: Mapping[ChainId, Chain]) -> GasBalanceMonitor:
         """Return the monitor of each role's account. Bitcoin has neither gas nor exact times."""

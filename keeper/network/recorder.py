@@ -23,8 +23,8 @@ from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import HEADER_CODEC
 from keeper.transactions.request import TaskOutcome
-from policies.records.auction import AuctionRecord
-from policies.records.format import KIND_OF_DESK, ORDERS, ReceiptEntry, Sealed, Sent
+from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
+from policies.records.format import KIND_OF_DESK, ORDERS, Entry, ReceiptEntry, Sealed, Sent
 from policies.records.income import OWN, Booked, IncomeEntry, IncomeKind
 
 log = structlog.get_logger(__name__)
@@ -60,8 +60,15 @@ class CompetitionRecorder(Recorder):
         """Receives a position or an order, and why this keeper has failed to execute it."""
         self.mode_of: Callable[[str], str] = lambda _: ""
         """Returns the mode of this keeper's policy of a kind."""
+        self.own_rounds = OwnRounds()
         stored = archive.state()
         self._previous = None if stored is None else stored[1]
+
+    def put(self, entry: Entry) -> None:
+        """Queue one entry, and remember this keeper's bids."""
+        if isinstance(entry, OwnBids):
+            self.own_rounds.add(entry)
+        super().put(entry)
 
     def on_seal(self, view: int) -> None:
         """Write a sealed view."""

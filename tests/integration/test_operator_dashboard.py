@@ -56,13 +56,13 @@ def questions(browser: Browser, shop: DashboardFixture) -> dict[str, bool]:
         "why?": "Its health had fallen to 0.61." in browser.run(
             "return document.querySelector('#history').textContent"
         ),
-        "what did that bring?": "+$31.25" in history,
-        "what have I earned in all?": "Earned $31.25 after costs" in money,
+        "what did that bring?": "+$109.77" in history,
+        "what have I earned in all?": "Earned $109.77 after costs" in money,
         "which keeper is slow?": "1,900" in rows["Member 2 (0x6666…6666)"]
         and "20" in rows["Member 1 (0x6565…6565)"],
         "which account is nearest to its end?": accounts.index("0.85") < accounts.index("1.13"),
         "what does it hold?": "1,040.0000 USDC" in accounts,
-        "what if prices fall by a tenth?": "$29,575 would be liquidated" in risk,
+        "what if prices fall by a tenth?": "$32,107 would be liquidated" in risk,
         "can it pay for gas?": "900" in money,
         "what does it do on a venue?": "1,204 borrowers known, 3 near liquidation" in network,
         "what is left open of a coin?": "8,000.00 USD long of at most 18,000.00" in network,

@@ -4,8 +4,9 @@ Traders deposit and open positions, the price falls, keepers bid, one is awarded
 a running node would hold (links, watchers, the epoch at work) stands in.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -15,16 +16,20 @@ import trio
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import IndexedBlock
+from keeper.chain.port import BlockRef, Log
 from keeper.common.condition import ok
+from keeper.common.hashing import keccak, type_hash
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.common.timing.clock import NEVER, Clock, Instant
-from keeper.common.units import ChainId
+from keeper.common.units import BlockNumber, ChainId
 from keeper.devnet.chains import free_port
 from keeper.margin.audit import report
+from keeper.network.auction_record import auctions_of
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.member import MemberWork
-from keeper.network.live.income import liquidation_entry
+from keeper.network.live.history import AuctionHistory
+from keeper.network.live.page import LivePage
 from keeper.network.status.breaker_text import history_subject
 from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.dashboard import NetworkDashboard
@@ -49,13 +54,16 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.tasks.task import Target
+from keeper.snapshot.decision_fields import AwardFields, fields_of
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.derive import payload_bytes
 from keeper.snapshot.reports.member import ChosenReport
-from keeper.web.server import Server
+from keeper.web.server import Route, Server
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView, Role
 from p2p.scoring import PeerStanding
 from p2p.types import Certificate, Committee, Kind, Member
-from policies.records.format import ReceiptEntry
+from policies.records.auction import OwnRounds
 from tests.support.models.clearing import (
     ETH,
     NETWORK,
@@ -73,10 +81,16 @@ KEEPERS = tuple(bytes([100 + i]) * 20 for i in range(4))
 NOW = 1_000.0
 
 
+def transaction_in(chain: int, block: int) -> bytes:
+    """Return the hash of a modelled block's transaction."""
+    return keccak(f"{chain} {block}".encode())
+
+
 class Watched:
     """A stand-in for a node's state of one chain."""
 
-    def __init__(self, at: ChainId, chain_errors: dict[ChainId, str]) -> None:
+    def __init__(self, at: ChainId, chain_errors: dict[ChainId, str], env: ClearingEnv) -> None:
+        self.table_at = env.at
         self._at, self._errors = at, chain_errors
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
         self.behind = self.waiting = ""
@@ -156,14 +170,19 @@ class DashboardFixture:
                 home=home,
                 network=NETWORK,
                 parameters=self.env.parameters,
-                keys=SimpleNamespace(address=ME, operator=b"\1" * 32, signer=SignerSection()),
+                keys=SimpleNamespace(
+                    address=ME,
+                    peer_id=members[0].peer_id,
+                    operator=b"\1" * 32,
+                    signer=SignerSection(),
+                ),
                 store=self.store,
                 archive=self.archive,
                 restarter=Restarter(),
                 p2p=SimpleNamespace(peers=lambda: self.peers),
-                recorder=SimpleNamespace(on_entry=None),
+                recorder=SimpleNamespace(put=Mock(), own_rounds=OwnRounds()),
                 executor=SimpleNamespace(signer_errors=dict, stalls=dict, gas=GasEstimates()),
-                watchers={chain: Watched(chain, self.chain_errors) for chain in (A, B)},
+                watchers={chain: Watched(chain, self.chain_errors, self.env) for chain in (A, B)},
             ),
         )
         self.epochs = cast(
@@ -175,6 +194,7 @@ class DashboardFixture:
                 snapshots=self.snapshots,
                 waits=list,
                 shares=None,
+                registry=None,
             ),
         )
         self.status = NetworkStatus(
@@ -206,9 +226,33 @@ class DashboardFixture:
             clock,
             subject=history_subject,
         )
+        self.history = AuctionHistory(self.store)
+        self.live_page = LivePage(
+            self.parts,
+            self.epochs,
+            self.overview,
+            self.dashboard.accounts,
+            self.history,
+            self.event_log,
+        )
+        for model in self.env.chains.values():
+            model.log = partial(self._log, model, model.log)  # type: ignore[method-assign]
         for keeper in KEEPERS:
             self.env.bond(keeper)
         self._open(traders)
+
+    def _log(self, model: Any, log: Callable[..., None], *event: Any) -> None:
+        """Pass an event to its chain and to the history. A block has one transaction."""
+        log(*event)
+        block = BlockRef(model.id, BlockNumber(model.number + 1), b"")
+        topics = type_hash(event[1]), *event[2]
+        self.history.add_logs(
+            [Log(block, 0, transaction_in(model.id, block.number), b"", topics, b"")]
+        )
+
+    def routes(self) -> dict[str, Route]:
+        """Return the routes of the dashboard and of the live page."""
+        return self.overview.routes() | self.live_page.routes()
 
     def _open(self, traders: int) -> None:
         env = self.env
@@ -225,7 +269,7 @@ class DashboardFixture:
 
     def view(self) -> None:
         """Decide one view, and let the node see it."""
-        snapshot = self.env.view()
+        previous, snapshot = self.snapshots.newest, self.env.view()
         header = snapshot.header
         digest = header.view.to_bytes(32, "big")
         self.archive.add(digest, snapshot, int(self.now * 1000))
@@ -235,7 +279,9 @@ class DashboardFixture:
         for chain, model in self.env.chains.items():
             head = model.head()
             newest = IndexedBlock(head.number, head.hash, head.timestamp, model.table)
-            self.parts.watchers[chain].index = cast(Any, SimpleNamespace(newest=newest))
+            self.parts.watchers[chain].index = cast(
+                Any, SimpleNamespace(newest=newest, block={head.number: newest}.get)
+            )
         self.log.write(
             (Certificate(1, Kind.FINALIZE, header.view, digest, 0b1111, (bytes(64),) * 4),)
         )
@@ -247,6 +293,9 @@ class DashboardFixture:
             outdated=None,
             application=SimpleNamespace(rule_sets=MemberRuleSets(members=4, quorum=3)),
         )
+        payloads = [payload_bytes(snapshot, self.env.attachments)]
+        auctions = auctions_of(self.env.setting, previous, snapshot, payloads)
+        self.parts.recorder.on_auctions(snapshot, auctions)
 
     def poll(self, seconds: float = 3.0) -> None:
         """Advance time and poll the dashboard."""
@@ -261,35 +310,53 @@ class DashboardFixture:
         self.work.risk.tick = tick
         self.work.risk.report = risk_report
 
-    def liquidate(self) -> None:
-        """Drop the price until one account is liquidatable, and let this keeper close it."""
+    def liquidate(self, price: int = 1_820, best_bidder: bytes = ME) -> None:
+        """Drop the price until accounts are liquidatable, and let the winner close the weakest."""
+        award = self.award(price, best_bidder)
+        self.execute(award, fields_of(award, AwardFields).ranks[0])
+
+    def award(self, price: int = 1_820, best_bidder: bytes = ME) -> Decision:
+        """Drop the price, and return the award of the weakest account once its turn has begun."""
         env = self.env
-        env.prices[ETH] = 1_820 * 10**8
+        env.prices[ETH] = price * 10**8
         self.view()
         self.poll()
         account = min(
             env.snapshot.margins, key=lambda candidate: env.snapshot.margins[candidate].health_ppm
         )
         subject = Target(B, account, address(B, "Perps"), ETH).subject
-        vectors = [env.commit(keeper, {subject: 9 * USD - at}) for at, keeper in enumerate(KEEPERS)]
+        bidders = sorted(KEEPERS, key=lambda keeper: keeper != best_bidder)
+        vectors = [
+            env.commit(one, {subject: (90 - at) * USD // 10}) for at, one in enumerate(bidders)
+        ]
         self.view()
         for vector in vectors:
             env.reveal(vector)
         self.view()
         self.poll()
-        earned = 31_250_000
-        self.parts.recorder.on_entry(
-            ReceiptEntry(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
-        )
-        self.event_log.income.book(liquidation_entry(subject, B, earned, 0, 0))
-        env.close(account, bonus=earned)
+        self.liquidated = account
+        (award,) = (one for one in env.snapshot.decisions if one.kind == "Award")
+        while env.chains[B].now < env.competition.awards[-1].start:
+            self.view()
+        return award
+
+    def execute(self, award: Decision, keeper: bytes = ME) -> None:
+        """Let a keeper execute an award, and the node see it."""
+        self.env.execute(award, keeper)
         self.view()
         self.poll()
-        self.liquidated = account
+
+    def collect(self) -> None:
+        """Let the network decide and execute the transfers that are due."""
+        for _ in range(4):
+            self.view()
+            for transfer in self.env.snapshot.decisions:
+                if transfer.kind == "Transfer":
+                    self.env.bring(transfer)
 
 
 @asynccontextmanager
-async def served(overview: Overview) -> AsyncIterator[str]:
+async def served(overview: Overview | DashboardFixture) -> AsyncIterator[str]:
     """Serve a page on loopback for the length of the block; yield its address."""
     port = free_port()
     async with trio.open_nursery() as nursery:

@@ -30,6 +30,8 @@ RELEASED = {
     "AlertRow.state": "fine info unknown soon act",
     "ChainStateRow.state": "fine info unknown soon act",
     "EventRow.state": "fine info unknown soon act",
+    "ExploredAuction.kind": "liquidation order duty",
+    "ExploredAuction.stage": "open awarded executed paid settled on duty voided missed unknown",
     "HedgeRow.state": "fine info unknown soon act",
     "LiveAuction.kind": "liquidation order duty",
     "LiveAuction.stage": "open awarded executed paid settled on duty voided missed unknown",

@@ -13,7 +13,7 @@ an agreed cut, and no earlier table is needed again. Writes use `Store.cached`, 
 events that a power loss undoes are read again.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.index.table_copy import in_log_order, rows_of
@@ -44,8 +44,17 @@ class IndexStore:
     folded. `hash` is the hash of block `until`, or empty if a span ended there.
     """
 
-    def __init__(self, store: Store, spec: ChainSpec) -> None:
-        """Resume from the stored events of these contracts, or start from the first block."""
+    def __init__(
+        self,
+        store: Store,
+        spec: ChainSpec,
+        on_logs: Callable[[Sequence[ChainLog]], None] = lambda _: None,
+    ) -> None:
+        """Resume from the stored events of these contracts, or start from the first block.
+
+        `on_logs` receives the logs that are added, whose transactions this store does not keep.
+        """
+        self._on_logs = on_logs
         self._store, self._chain, self._start_block = store, int(spec.id), spec.start_block
         # The column `made_of` holds this hash, so that a change of contracts restarts the index.
         self._spec_hash = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
@@ -79,8 +88,9 @@ class IndexStore:
         else:
             self.delete_from(self._start_block)
 
-    def add(self, until: int, logs: Iterable[ChainLog], block_hash: bytes = b"") -> None:
+    def add(self, until: int, logs: Sequence[ChainLog], block_hash: bytes = b"") -> None:
         """Add the events of the blocks after the previous `until`, up to the new one."""
+        self._on_logs(logs)
         rows = [
             (
                 self._chain,

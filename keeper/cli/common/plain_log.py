@@ -6,10 +6,9 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
-from keeper.common.chains.facts import GWEI
-from keeper.common.formatting import CHAINS, native_amount, sentence, truncated_dollars
+from keeper.common.formatting import sentence, truncated_dollars
 from keeper.common.text import printable
-from policies.records.income import IncomeKind
+from keeper.node.income.sentences import income_text
 from policies.records.losses import Loss, loss_text
 
 _SUBJECTS = {"liquidation": "liquidation", "filling": "order", "protection": "duty"}
@@ -65,23 +64,6 @@ def _sentence(event: Mapping[str, Any]) -> str:
 
 
 def _income_text(event: Mapping[str, Any]) -> str:
-    amount, price = truncated_dollars(abs(event["uusd"])), truncated_dollars(event["price_uusd"])
-    if event["gwei"]:
-        token = CHAINS[event["chain"]][1] if event["chain"] in CHAINS else "ETH"
-        amount = f"{native_amount(abs(event['gwei']) * GWEI)} {token} ({amount})"
-    verb, name = "Paid" if event["uusd"] < 0 else "Earned", event["kind"].replace("_", " ")
     if event["cancelled"]:
-        return f"A reorg has undone one of the {name}."
-    match event["kind"]:
-        case IncomeKind.LIQUIDATIONS if not (event["uusd"] or event["price_uusd"]):
-            return "A liquidation closed nothing, so it earned no bonus and cost no price."
-        case IncomeKind.LIQUIDATIONS:
-            return f"{verb} {amount} for a liquidation, after a price of {price}."
-        case IncomeKind.DELIVERIES if event["uusd"] < 0:
-            return f"Lost {amount} on an order."
-        case IncomeKind.DELIVERIES:
-            return f"{verb} {amount} for an order, after a rebate of {price}."
-        case IncomeKind.PENALTIES:
-            return f"A penalty took {amount} from the bond."
-        case _:
-            return f"{verb} {amount} in {name}."
+        return f"A reorg has undone one of the {event['kind'].replace('_', ' ')}."
+    return income_text(*(event[key] for key in ("kind", "chain", "uusd", "gwei", "price_uusd")))

@@ -10,13 +10,14 @@ from itertools import islice
 from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.units import symbol_text
+from keeper.network.live.followed import FollowedAuction
 from keeper.network.live.objects import (
     AuctionStage,
     AuctionSubject,
     LiveAuction,
     LiveBid,
 )
-from keeper.network.live.scoreboard import FollowedAuction, StoredScoreboard
+from keeper.network.live.scoreboard import StoredScoreboard
 from keeper.snapshot.competition.state import AwardState
 
 MAX_ROWS = 6
@@ -56,7 +57,7 @@ def open_rows(state: AwardState) -> list[Json[LiveAuction]]:
         for task in state.tasks:
             target, kind = task.target, AuctionSubject.LIQUIDATION
             opened = row(kind, target.subject, task.view, task.value, task.bonus, target.chain)
-            opened.market = symbol_text(target.market)
+            opened.market, opened.account = symbol_text(target.market), target.account
             yield opened
         for order in state.orders.tasks:
             yield row(
@@ -97,6 +98,9 @@ def _awarded_row(auction: FollowedAuction) -> Json[LiveAuction]:
         executor=auction.executor,
         payment_chain=_name(auction.payment_chain),
         paid_view=auction.paid_view,
+        award=auction.id,
+        account=auction.account or None,
+        closed_nothing=auction.effect is not None and not auction.effect.size,
     ).json()
 
 

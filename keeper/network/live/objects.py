@@ -1,8 +1,9 @@
-"""The objects of the live page: /network/state and /network/events."""
+"""The objects of the live page: /network/state, /network/events and /network/search."""
 
 from enum import StrEnum
 
 from keeper.common.json_object import ApiObject, Json
+from keeper.node.dashboard.objects import LegRow
 from p2p.scoring import PeerStanding
 
 
@@ -113,6 +114,9 @@ class LiveAuction(ApiObject):
     executor: bytes | None  # null until then, or if no ranked keeper is known to have executed it
     payment_chain: str  # the name of the chain that pays the loss or the filler; empty if unknown
     paid_view: int | None  # the view that showed that payment
+    award: bytes | None = None  # the ID for `/network/search`; null until the award
+    account: bytes | None = None  # a liquidation's account
+    closed_nothing: bool = False  # it was executed after the position had been closed
 
 
 class LiveLock(ApiObject):
@@ -155,3 +159,75 @@ class LiveRanking(ApiObject):
     bond_token: str  # the symbol of the hub's native token
     keepers: list[Json[LiveScore]]  # by `net_uusd`, then by wins
     curve_ms: list[int]  # the times of the curves' points
+    missed_views: int = 0  # the later views that it did not count, as while it was stopped
+
+
+class ExploredAccount(ApiObject):
+    """An account in the newest final view. An empty or unpriced one has no figures."""
+
+    id: bytes  # its ID
+    equity_uusd: int | None  # its equity
+    imr_uusd: int | None  # its initial margin requirement
+    mmr_uusd: int | None  # its maintenance margin requirement
+    health_ppm: int | None  # its health factor; null without a requirement
+    legs: list[Json[LegRow]]  # its holdings
+
+
+class ExploredBid(ApiObject):
+    """A revealed bid."""
+
+    keeper: bytes  # the bidder's address
+    uusd: int  # its price, or the rebate that it offers
+    why: str  # why it won or lost
+
+
+class ExploredPayment(ApiObject):
+    """A payment from a liquidated account's collateral. It settles all its losses until then."""
+
+    chain: str  # the name of the collateral's chain
+    uusd: int  # the value of the tokens
+    transaction: bytes | None  # null if this node has not read it
+
+
+class ExploredLiquidation(ApiObject):
+    """The effect of an executed liquidation."""
+
+    at_ms: int  # the time of its block, or of its award if this node has not read that header
+    transaction: bytes | None  # null if this node has not read it
+    size: str  # the closed size in whole units, such as `1,250.5`; `0` if nothing was left
+    price_e8: int | None  # the closing price; null before contract version 7
+    bonus_uusd: int  # the account's fee, of which the winner pays the auction's price
+    payments: list[Json[ExploredPayment]]  # those that have followed it
+    bad_debt_uusd: int  # the loss beyond the collateral, once no position was left
+
+
+class ExploredAuction(ApiObject):
+    """An awarded auction."""
+
+    id: bytes  # its award's ID
+    kind: AuctionSubject  # what it awards
+    stage: AuctionStage  # as in `LiveAuction`
+    at_ms: int  # the time of its award
+    view: int  # the view of its award
+    chain: str  # the name of the chain on which it is executed
+    account: bytes | None  # a liquidation's account
+    market: str  # a liquidation's market; otherwise empty
+    value_uusd: int  # the value of the position, the order or the locked funds
+    most_uusd: int  # the bonus, spread or premium for which keepers bid; 0 if unknown
+    winner: bytes  # the keeper that won
+    price_uusd: int  # what the winner pays
+    executor: bytes | None  # the keeper that has executed it
+    bids: list[Json[ExploredBid]]  # the highest first
+    lacks: str  # why the bids may be incomplete; mostly empty
+    liquidation: Json[ExploredLiquidation] | None  # null until a liquidation is executed
+
+
+class SearchResult(ApiObject):
+    """What a keeper knows of a wallet, a keeper, an account, an auction or a transaction."""
+
+    id: bytes  # `q`, which is completed if it has only the first eight digits or more
+    since_ms: int | None  # the time from which this node has the auctions; null before any view
+    missed_views: int  # the views that it has missed, whose auctions can be absent
+    accounts: list[Json[ExploredAccount]]  # of a wallet, the first 32 are searched
+    auctions: list[Json[ExploredAuction]]  # at most 20 liquidations and bids, the newest first
+    older: int | None  # the value of `before` for the next ones; null if there are none

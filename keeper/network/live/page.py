@@ -8,6 +8,7 @@ from keeper.common.json_object import Json
 from keeper.common.schedule import Schedule
 from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.timing.clock import CLOCK
+from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.network.bond_use import bonds_at
 from keeper.network.components import NodeComponents
@@ -15,12 +16,17 @@ from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
 from keeper.network.epoch.session import IndexTables
 from keeper.network.live import auctions
+from keeper.network.live.explorer import Explorer
+from keeper.network.live.history import AuctionHistory
 from keeper.network.live.objects import LiveAuction, LiveNode
+from keeper.network.live.outcomes import AuctionOutcomes
 from keeper.network.live.peers import peer_rows
 from keeper.network.live.policy_names import PolicyNames
 from keeper.network.live.scoreboard import LiveScoreboard
 from keeper.network.live.views import ViewTimeline
+from keeper.network.status.accounts import NetworkAccounts
 from keeper.node.api.status import json_response
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
 from keeper.node.policy_runtime.control import control_of
 from keeper.snapshot.competition import state as award_state
@@ -35,7 +41,7 @@ from policies.records.auction import AuctionRecord
 
 FRAME_S = 1.0
 """The interval of the page's events. The browser animates the time between them."""
-SCRIPTS = ("main", "draw", "peers", "views", "auctions", "ranking")
+SCRIPTS = ("main", "draw", "peers", "views", "auctions", "ranking", "explorer")
 
 
 def file_routes() -> dict[str, Route]:
@@ -54,7 +60,15 @@ def file_routes() -> dict[str, Route]:
 class LivePage:
     """The routes of the live page, on a member or a follower."""
 
-    def __init__(self, parts: NodeComponents, epochs: EpochManager, overview: Overview) -> None:
+    def __init__(
+        self,
+        parts: NodeComponents,
+        epochs: EpochManager,
+        overview: Overview,
+        accounts: NetworkAccounts,
+        history: AuctionHistory,
+        event_log: EventLog,
+    ) -> None:
         self._parts, self._epochs, self._overview = parts, epochs, overview
         self._scoreboard = LiveScoreboard(
             parts.network,
@@ -62,6 +76,16 @@ class LivePage:
             IndexTables(parts.watchers).at,
             parts.parameters.clearing.transfer_minimum,
             parts.keys.address,
+        )
+        self._scoreboard.on_view = AuctionOutcomes(
+            parts.keys.address, history, event_log, parts.recorder.own_rounds, self._block_time
+        ).on_view
+        self._explorer = Explorer(
+            parts.network,
+            history,
+            accounts,
+            lambda: epochs.snapshots and epochs.snapshots.newest,
+            lambda: self._scoreboard.state.missed_views,
         )
         self._policies = PolicyNames(parts.home, parts.keys.address, control_of(parts.store))
         self._views = ViewTimeline(
@@ -92,6 +116,7 @@ class LivePage:
         return file_routes() | {
             "/network/state": lambda _: json_response(self.sections()),
             "/network/events": lambda _: StreamingResponse(self._stream),
+            "/network/search": self._explorer.route,
         }
 
     def sections(self) -> dict[str, Any]:
@@ -153,6 +178,10 @@ class LivePage:
                 missing_seats=work.session.missing_votes() if isinstance(work, MemberWork) else (),
             ),
         ).json()
+
+    def _block_time(self, chain: int, number: int) -> int:
+        block = self._parts.watchers[ChainId(chain)].index.block(number)
+        return block.timestamp if block else 0
 
     def _committee_of(self, number: int) -> Committee | None:
         current, registry = self._epochs.committee, self._epochs.registry

@@ -19,18 +19,25 @@ from keeper.common.formatting import CHAINS
 from keeper.common.json_object import Json
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
-from keeper.contracts.records import bonds, ledger
+from keeper.contracts.records import bonds
 from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions, price_due
-from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.intents import find_order
-from keeper.contracts.records.positions import LEDGER_STATE, unsettled
 from keeper.network.live.direct_fills import DirectFills, paid_deliveries
+from keeper.network.live.followed import (
+    FollowedAuction,
+    LiquidationEffect,
+    LossSettlement,
+    award_marks,
+    bad_debt_of,
+)
 from keeper.network.live.income import (
     IncomeProgress,
     OlderPayout,
     PublicIncome,
     Tables,
     delivery_entry,
+    liquidation_entry,
+    parameters_at,
 )
 from keeper.network.live.objects import AuctionStage, AuctionSubject, LiveRanking
 from keeper.network.live.own_awards import OwnDuties, end_duties, ending_of
@@ -56,49 +63,6 @@ MAX_UNPAID = 256
 KINDS = {ORDERS: AuctionSubject.ORDER, DUTIES: AuctionSubject.DUTY}
 
 
-class FollowedAuction(msgspec.Struct):
-    """An awarded auction. Its fields are stored by name, and `LiveAuction` describes most.
-
-    `subject` is the position's hash or the order's ID, and `margin` what the executor of an order
-    earns once it is paid. `seen_block` is its chain's block in the last cut at which it was open.
-    `transfers` are the decisions that pay the loss, as (chain, contract, leaf). `is_older` marks an
-    award from a release up to 0.4.0, which has booked its own receipt under another key.
-    `priced_size` is the awarded size, if the venue lowers the price for a smaller close.
-    `failure` is why this keeper's last attempt to execute it failed.
-    """
-
-    id: bytes
-    kind: AuctionSubject
-    subject: bytes
-    opened_view: int | None
-    award_view: int
-    commits: tuple[bytes, ...]
-    bids: tuple[tuple[bytes, int, bool], ...]
-    winner: bytes
-    price: int
-    value: int
-    chain: int
-    stage: AuctionStage = AuctionStage.AWARDED
-    most: int = 0
-    market: bytes = b""
-    account: bytes = b""
-    seen_block: int = 0
-    executed_view: int | None = None
-    executor: bytes | None = None
-    margin: int = 0
-    transfers: tuple[tuple[int, bytes, bytes], ...] = ()
-    payment_chain: int | None = None
-    paid_view: int | None = None
-    is_older: bool = True
-    priced_size: int = 0
-    failure: str = ""
-
-    @property
-    def is_running(self) -> bool:
-        """Whether its execution or its payment is awaited."""
-        return self.stage in (AuctionStage.AWARDED, AuctionStage.EXECUTED)
-
-
 class KeeperResults(msgspec.Struct):
     """One keeper's counts. Releases up to 0.4.0 also summed its µUSD and its slashed wei here."""
 
@@ -109,7 +73,10 @@ class KeeperResults(msgspec.Struct):
 
 
 class StoredScoreboard(msgspec.Struct):
-    """The stored state. Only releases up to 0.4.0 wrote `hub_block` and `rewards`."""
+    """The stored state. Only releases up to 0.4.0 wrote `hub_block` and `rewards`.
+
+    `header` is the hash of the last view's header, which shows a gap before the next one.
+    """
 
     since_view: int | None = None
     view: int = 0
@@ -122,6 +89,8 @@ class StoredScoreboard(msgspec.Struct):
     direct_fills: DirectFills = msgspec.field(default_factory=DirectFills)
     lost_races: int = 0
     own_duties: OwnDuties = {}
+    header: bytes = b""
+    missed_views: int = 0
 
 
 class LiveScoreboard:
@@ -159,6 +128,13 @@ class LiveScoreboard:
         self._has_unsaved_race = False
         self.on_ended: Callable[[AwardEnded], None] = lambda _: None
         """Receives the end of each award that this keeper has won."""
+        self.on_view: Callable[[int, list[AuctionRecord], list[FollowedAuction]], None] = (
+            lambda *_: None
+        )
+        """Receives each view's time, its new auctions, and all whose stage has changed."""
+        self._changed: dict[bytes, FollowedAuction] = {}
+        self._indebted: set[bytes] = set()
+        """The accounts whose bad debt a liquidation of the present view has taken."""
         self._income = PublicIncome(network, self._ledger, me, self.state.income)
         if self.state.hub_block >= 0:
             self._book_older_sums()
@@ -198,7 +174,7 @@ class LiveScoreboard:
         )
         times = [at_ms for at_ms, _ in state.history.samples]
         token = CHAINS[hub][1] if hub in CHAINS else ""
-        return LiveRanking(state.since_view, token, keepers, times).json()
+        return LiveRanking(state.since_view, token, keepers, times, state.missed_views).json()
 
     def on_lost_race(self) -> None:
         """Count an early order that another filler has delivered ahead of this keeper."""
@@ -221,13 +197,16 @@ class LiveScoreboard:
         awards = award_state.decode(snapshot.state.rules["award"])
         if state.since_view is None:
             state.since_view, self.revision = view, revision + 1
-        state.view = view
+        if state.header not in (b"", snapshot.header.previous):
+            state.missed_views += view - state.view - 1
+            self.revision += 1
+        state.view, state.header, self._indebted = view, snapshot.header.hash(), set()
         known = {auction.id for auction in state.auctions}
-        for auction in recorded:
-            if auction.id not in known:
-                known.add(auction.id)
-                self._add(auction, tables)
-                self._add_own_duty(auction, awards)
+        new = {auction.id: auction for auction in recorded if auction.id not in known}
+        marks = award_marks((*snapshot.state.outstanding, *snapshot.decisions)) if new else {}
+        for auction in new.values():
+            self._add(auction, marks.get(auction.id, 0), tables)
+            self._add_own_duty(auction, awards)
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
         for ended in end_duties(state.own_duties, awards.standby, self._me):
@@ -241,6 +220,11 @@ class LiveScoreboard:
         now_ms = self._network.genesis_time_ms + snapshot.header.tick * self._network.tick_ms
         if state.history.is_due(now_ms):
             state.history.add(now_ms, self._ledger.totals(public=True))
+        awaited = [one for one in state.auctions if one.stage is AuctionStage.EXECUTED]
+        for abandoned in awaited[:-MAX_UNPAID]:
+            self._advance(abandoned, AuctionStage.UNKNOWN)
+        changed, self._changed = list(self._changed.values()), {}
+        self.on_view(now_ms, list(new.values()), changed)
         if self.revision != revision or self._has_unsaved_race:
             self._save()
             self._has_unsaved_race = False
@@ -250,7 +234,7 @@ class LiveScoreboard:
             desk = ORDERS if auction.kind is AuctionSubject.ORDER else ""
             ending = ending_of(stage, auction.executor, self._me, auction.failure)
             self.on_ended(AwardEnded(auction.subject, auction.award_view, desk, *ending))
-        auction.stage = stage
+        auction.stage, self._changed[auction.id] = stage, auction
         if stage is AuctionStage.EXECUTED:
             auction.executed_view = self.state.view
         elif stage is AuctionStage.PAID:
@@ -262,16 +246,13 @@ class LiveScoreboard:
 
     def _save(self) -> None:
         auctions = self.state.auctions
-        awaited = [one for one in auctions if one.stage is AuctionStage.EXECUTED]
-        for abandoned in awaited[:-MAX_UNPAID]:
-            abandoned.stage = AuctionStage.UNKNOWN
         dropped = {one.id for one in [one for one in auctions if not one.is_running][:-MAX_KEPT]}
         auctions[:] = [one for one in auctions if one.id not in dropped]
         with self._store.cached() as database:
             raw = msgspec.json.encode(self.state)  # msgpack has no integers as large as a bond
             database.execute("INSERT OR REPLACE INTO scoreboard VALUES (1, ?)", (raw,))
 
-    def _add(self, recorded: AuctionRecord, tables: Tables) -> None:
+    def _add(self, recorded: AuctionRecord, mark_e8: int, tables: Tables) -> None:
         auction = FollowedAuction(
             id=recorded.id,
             kind=KINDS.get(recorded.desk, AuctionSubject.LIQUIDATION),
@@ -288,12 +269,15 @@ class LiveScoreboard:
             account=recorded.account,
             chain=recorded.chain,
             is_older=False,
+            award_ms=recorded.at_ms,
+            mark_e8=mark_e8,
         )
         if auction.kind is AuctionSubject.ORDER:
             auction.payment_chain = _origin_of(self._network, tables, auction.subject)
         elif auction.kind is AuctionSubject.DUTY:
             auction.stage = AuctionStage.ON_DUTY
         self.state.auctions.append(auction)
+        self._changed[auction.id] = auction
         self.state.results.setdefault(auction.winner, KeeperResults()).wins += 1
         self.revision += 1
 
@@ -320,31 +304,54 @@ class LiveScoreboard:
                 auction.priced_size = task.size if task.seen_size else 0
             else:
                 execution = executions_on(ChainId(auction.chain)).get(auction.id)
-                self._advance(auction, self._end_award(auction, execution, tables))
+                self._advance(auction, self._end_award(auction, execution, snapshot, tables))
                 if auction.stage is not AuctionStage.UNKNOWN:
                     self._income.confirm(IncomeKind.LIQUIDATIONS, auction.id, auction.executor)
                 if auction.stage is not AuctionStage.VOIDED and auction.executor != auction.winner:
                     self._income.expect_penalty(auction.id, Kind.LIQUIDATION)
+                if execution and not execution.size:
+                    self._advance(auction, AuctionStage.SETTLED)
         if executed := self._at(AuctionSubject.LIQUIDATION, AuctionStage.EXECUTED):
-            losses = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b""))
-            decided = {decision.leaf for decision in snapshot.decisions}
-            followed = decided.union(leaf for one in executed for _, _, leaf in one.transfers)
-            paying = _by_debtor(one for one in losses.pending if one.leaf in followed)
+            losses = LossSettlement(
+                self._network, snapshot, tables, executed, self._transfer_minimum
+            )
             for auction in executed:
-                self._follow_loss(auction, losses, paying, decided, tables)
+                transfers, stage = auction.transfers, losses.follow(auction)
+                self.revision += auction.transfers != transfers
+                if stage is not auction.stage:
+                    self._advance(auction, stage)
+
+    def _note_effect(
+        self, auction: FollowedAuction, execution: Execution, snapshot: Snapshot
+    ) -> int:
+        """Keep what an execution did, and return the auction price that is due for it."""
+        price = auction.price
+        if auction.priced_size:
+            price = price_due(price, execution.size, auction.priced_size)
+        market = parameters_at(self._network, snapshot).margin.market_of.get(execution.market)
+        entry = liquidation_entry(auction.id, auction.chain, execution.bonus, price, execution.rank)
+        effect = LiquidationEffect(
+            execution.size, market.decimals if market else 0, execution.bonus, entry.price
+        )
+        auction.executor, auction.effect = execution.keeper, effect
+        if execution.size and auction.account not in self._indebted:
+            self._indebted.add(auction.account)
+            effect.bad_debt = bad_debt_of(snapshot, auction.account)
+        return price
 
     def _end_award(
-        self, auction: FollowedAuction, execution: Execution | None, tables: Tables
+        self,
+        auction: FollowedAuction,
+        execution: Execution | None,
+        snapshot: Snapshot,
+        tables: Tables,
     ) -> AuctionStage:
         """Return the stage of an award that is no longer open, and credit its executor."""
         if auction.chain not in tables:
             return AuctionStage.UNKNOWN
         spec, table = self._network.chain(ChainId(auction.chain)), tables[ChainId(auction.chain)]
         if execution is not None:
-            auction.executor = execution.keeper
-            price = auction.price
-            if auction.priced_size:
-                price = price_due(price, execution.size, auction.priced_size)
+            price = self._note_effect(auction, execution, snapshot)
             self._income.add_execution(execution, price, only_public=auction.is_older)
             return AuctionStage.EXECUTED
         if table.get(spec.contract("Awards") or b"", VOIDED_TOPIC, auction.id) is not None:
@@ -352,36 +359,6 @@ class LiveScoreboard:
         # After a gap in this node's views, the table may have dropped the execution already.
         was_watched = table.complete_after <= auction.seen_block
         return AuctionStage.MISSED if was_watched else AuctionStage.UNKNOWN
-
-    def _follow_loss(
-        self,
-        auction: FollowedAuction,
-        losses: ledger.LossLedger,
-        paying: Mapping[ledger.Key, list[ledger.PendingTransfer]],
-        decided: set[bytes],
-        tables: Tables,
-    ) -> None:
-        """Await a transfer that was decided after the execution and settles the account's loss."""
-        for chain, vault, leaf in auction.transfers:
-            if chain in tables and leaf_used(tables[ChainId(chain)], vault, leaf):
-                auction.payment_chain = chain
-                self._advance(auction, AuctionStage.PAID)
-                return
-        spec = self._network.chain(ChainId(auction.chain))
-        debtor = (spec.id, spec.contract("Perps") or b"", auction.account)
-        known = {leaf for _, _, leaf in auction.transfers}
-        transfers = tuple(
-            (int(transfer.chain), transfer.contract, transfer.leaf)
-            for transfer in paying.get(debtor, ())
-            if transfer.leaf in known or transfer.leaf in decided
-        )
-        if transfers and transfers != auction.transfers:
-            auction.payment_chain, self.revision = transfers[0][0], self.revision + 1
-        was_in_flight, auction.transfers = bool(auction.transfers), transfers
-        if not transfers and spec.id in tables:
-            owed = -unsettled(spec, tables[spec.id], losses, {auction.account}).get(debtor[2], 0)
-            if owed < self._transfer_minimum:
-                self._advance(auction, AuctionStage.PAID if was_in_flight else AuctionStage.SETTLED)
 
     # orders
 
@@ -432,17 +409,6 @@ class LiveScoreboard:
                 self._ledger.book(msgspec.structs.replace(entry, keeper=keeper))
                 state.results.setdefault(keeper, KeeperResults()).direct_fills += 1
                 self.revision += 1
-
-
-def _by_debtor(
-    transfers: Iterable[ledger.PendingTransfer],
-) -> dict[ledger.Key, list[ledger.PendingTransfer]]:
-    """Return the transfers that settle a loss of each account at a venue."""
-    paying: dict[ledger.Key, list[ledger.PendingTransfer]] = {}
-    for transfer in transfers:
-        for debtor in {key for key, amount in transfer.entries if amount < 0}:
-            paying.setdefault(debtor, []).append(transfer)
-    return paying
 
 
 def _origin_of(network: NetworkSpec, tables: Tables, order: bytes) -> ChainId | None:

@@ -111,9 +111,7 @@ class NetworkDashboard:
         self._rpc_costs = RpcCosts(parts, config, event_log.income, clock)
         self._routing = RoutingHistory(ShipmentStore(parts.store), event_log)
         me = parts.keys.address
-        self._events = NetworkEvents(
-            me, parts.archive, self.accounts, event_log, self._native_price
-        )
+        self._events = NetworkEvents(me, parts.archive, self.accounts, event_log)
         parts.recorder.on_entry = self._events.on_record_entry
 
     def poll(self, now: float) -> None:

@@ -1,7 +1,9 @@
 """Turn the network's decisions and this keeper's receipts into dashboard events.
 
-archive ─ decisions since the last poll ─▶ Award, Penalty ──┐
-recorder ─ receipts ─▶ liquidations, other transactions ────┴─▶ EventLog
+archive ─ decisions since the last poll ─▶ awards ──────────────────────┐
+recorder ─▶ booked penalties, reverted executions, other liquidations ──┴─▶ EventLog
+
+`keeper/network/live/outcomes.py` adds the executed awards.
 
 The archive stores the finalized views. The recorder logs this keeper's bids and transactions, and
 `ReceiptEntry` is its entry for a receipt. An award's target is the position to liquidate, and its
@@ -10,26 +12,25 @@ The archive stores the finalized views. The recorder logs this keeper's bids and
 
 from collections import OrderedDict
 
+from keeper.common.amounts import dollars
 from keeper.common.formatting import (
     chain_name,
-    gas,
     health,
     keeper_name,
     short,
     title,
-    truncated_dollars,
 )
 from keeper.common.timing.clock import CLOCK
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ceil_div
 from keeper.network.status.accounts import NetworkAccounts
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.receipts import record_liquidation
-from keeper.node.income.ledger import NativePrice
+from keeper.node.income.sentences import income_text
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
 from policies.records.format import Entry, ReceiptEntry
+from policies.records.income import OWN, Booked, IncomeEntry, IncomeKind
 
 LOOK_BACK_VIEWS = 500
 """Views that are read again at startup, to log events that were missed."""
@@ -45,7 +46,6 @@ class NetworkEvents:
         archive: the finalized views.
         accounts: provides the accounts' health history.
         event_log: stores the events.
-        native_price: prices gas and bonds.
     """
 
     def __init__(
@@ -54,10 +54,9 @@ class NetworkEvents:
         archive: Archive,
         accounts: NetworkAccounts,
         event_log: EventLog,
-        native_price: NativePrice,
     ) -> None:
         self._me, self._archive, self._accounts = me, archive, accounts
-        self._event_log, self._native_price = event_log, native_price
+        self._event_log = event_log
         self._view: int | None = None
         self._targets: OrderedDict[bytes, Target] = OrderedDict()
 
@@ -70,8 +69,6 @@ class NetworkEvents:
             for decision in archived.decisions:
                 if decision.kind == "Award":
                     self._award(archived, decision)
-                elif decision.kind == "Penalty":
-                    self._penalty(archived, decision)
             self._view = archived.header.view
 
     def _award(self, archived: ArchivedView, decision: Decision) -> None:
@@ -105,7 +102,7 @@ class NetworkEvents:
                 why,
                 account="0x" + account.hex(),
                 facts=(
-                    ("Auction price", truncated_dollars(price)),
+                    ("Auction price", dollars(price)),
                     ("View", str(archived.header.view)),
                     ("Chain", title(chain_name(decision.chain))),
                 ),
@@ -113,61 +110,43 @@ class NetworkEvents:
             archived.final_ms,
         )
 
-    def _penalty(self, archived: ArchivedView, decision: Decision) -> None:
-        task, keeper, amount = decision.fields[:3]
-        if keeper != self._me or not isinstance(amount, int) or not isinstance(task, bytes):
-            return
-        cost = ceil_div(
-            amount * self._native_price(decision.chain), WEI_PRICE_PER_MICRO_USD
-        )  # in µUSD
-        self._event_log.add(
-            DashboardEvent(
-                f"penalty {decision.leaf.hex()}",
-                Urgency.SOON,
-                "Your keeper was penalized",
-                "It did not execute an award, fill for a duty or reveal a committed bid in time. "
-                "Stopping the keeper while it bids or is on duty has this effect. "
-                "If it was running, check its latency with `keeper network peers`.",
-                uusd=-cost or None,
-                facts=(
-                    (
-                        "Taken from the bond",
-                        f"{gas(amount, decision.chain)} on {chain_name(decision.chain)}",
-                    ),
-                    ("View", str(archived.header.view)),
-                    ("Task or bid", "0x" + task.hex()),
-                ),
-            ),
-            archived.final_ms,
-        )
-
     def on_record_entry(self, entry: Entry) -> None:
-        """Log a record entry if it is a receipt."""
-        if not isinstance(entry, ReceiptEntry):
-            return
-        if entry.step != "execute":  # not the execution of an award
+        """Log a record entry if it has a penalty of this keeper, or is a receipt."""
+        if isinstance(entry, Booked):
+            for booked in entry.entries:
+                if (booked.keeper, booked.kind) == (OWN, IncomeKind.PENALTIES):
+                    self._penalty(booked)
+        elif isinstance(entry, ReceiptEntry) and entry.step != "execute":  # not of an award
             record_liquidation(self._event_log, entry)
-            return
-        target = self._targets.get(entry.task)
-        target_name = short(target.account) if target else "an account"
-        succeeded = bool(entry.status)
-        self._event_log.add(
-            DashboardEvent(
-                f"receipt {entry.hash.hex()}",
-                Urgency.FINE if succeeded else Urgency.SOON,
-                f"Your keeper liquidated {target_name}"
-                if succeeded
-                else f"Your keeper tried to liquidate {target_name}, and failed",
-                "It closed the position, received the bonus, and paid the auction price and gas."
-                if succeeded
-                else "The transaction reverted, so its only effect was the gas cost.",
-                uusd=entry.realised,
-                account="0x" + target.account.hex() if target else None,
-                facts=(
-                    ("Transaction", "0x" + entry.hash.hex()),
-                    ("Chain", title(chain_name(entry.chain))),
-                    ("Expected", truncated_dollars(entry.predicted)),
-                ),
-            ),
-            CLOCK.unix_ms(),
+        elif isinstance(entry, ReceiptEntry) and not entry.status:
+            self._reverted(entry)
+
+    def _penalty(self, entry: IncomeEntry) -> None:
+        text = income_text(entry.kind, entry.chain, entry.uusd or 0, entry.gwei, 0)
+        event = DashboardEvent(
+            f"penalty {entry.key.hex()}",
+            Urgency.SOON,
+            text.removesuffix("."),
+            "Your keeper did not execute an award, fill for a duty or reveal a committed bid in "
+            "time. Stopping the keeper while it bids or is on duty has this effect. "
+            "If it was running, check its latency with `keeper network peers`.",
+            uusd=entry.uusd,
         )
+        self._event_log.add(event, entry.at_ms)
+
+    def _reverted(self, entry: ReceiptEntry) -> None:
+        target = self._targets.get(entry.task)
+        name = short(target.account) if target else "an account"
+        event = DashboardEvent(
+            f"receipt {entry.hash.hex()}",
+            Urgency.SOON,
+            f"Your keeper tried to liquidate {name}, and failed",
+            "The transaction reverted, so its only effect was the gas cost.",
+            uusd=entry.realised,
+            account="0x" + target.account.hex() if target else None,
+            facts=(
+                ("Transaction", "0x" + entry.hash.hex()),
+                ("Chain", title(chain_name(entry.chain))),
+            ),
+        )
+        self._event_log.add(event, CLOCK.unix_ms())

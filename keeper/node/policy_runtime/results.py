@@ -213,11 +213,11 @@ def _fields_of(steps: BidSteps | None) -> dict[str, str]:
         return {}
 
     def dollars(amount: int) -> str:
-        return f"${_usd(amount)}"
+        return f"${amount / 10**6:.2f}"  # as `keeper policy explain` shows the steps
 
     changes = {"bid_steps": steps.describe(dollars)} if steps.changes(dollars) else {}
     return {"asked_usd": _usd(steps.sent.asked), **changes}
 
 
 def _usd(amount: int) -> str:
-    return f"{amount / 10**6:.2f}"
+    return f"{-(-amount // 10_000) / 100:.2f}"  # rounded up, like every auction's price

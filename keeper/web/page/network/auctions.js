@@ -2,14 +2,14 @@
 // The keeper sends no amount before the reveal, so an open auction has only its commitments.
 
 import { $, count, html, icon, keep, redraw, set } from "../common.js";
-import { avatar, colour, dollars, initials, price, shortName, slide } from "./draw.js";
+import { avatar, colour, dollars, explore, initials, price, shortName, slide } from "./draw.js";
 
 const ROWS = 6;
 const OPEN_ROWS = 2;
 const ENDED_ROWS = 2; // ended auctions keep some rows, also during a crash
 const MAX_BIDS = 4;
 const MAX_COMMITS = 5;
-const KINDS = { liquidation: "Liquidation", order: "Order", duty: "Standby duty" };
+export const KINDS = { liquidation: "Liquidation", order: "Order", duty: "Standby duty" };
 const STEPS = ["Commits", "Bids", "Award", "Execution", "Payment"];
 
 const panel = $("#auctions");
@@ -78,6 +78,7 @@ function award(auction) {
 function execution(auction) {
   const { stage, chain, executor } = auction;
   const verb = auction.kind === "order" ? "Filled" : "Executed";
+  if (auction.closed_nothing) return ended("none", "Closed nothing", chain);
   if (auction.executed_view !== null) {
     return executor && executor !== auction.winner
       ? ["done", avatar(executor), lines(verb, chain)]
@@ -111,10 +112,11 @@ function drawRow(row, auction) {
     "data-kind": auction.kind,
     "--winner": auction.winner ? colour(auction.winner) : "var(--soft)",
   });
-  redraw(row.firstChild, [auction.value_uusd, auction.market], () => [
+  const [id, value] = [auction.award ?? auction.account, dollars(auction.value_uusd)];
+  redraw(row.firstChild, [auction.value_uusd, auction.market, auction.award], () => [
     html("span", "badge kind", icon(auction.kind)),
     lines(
-      dollars(auction.value_uusd),
+      id ? explore(id, value) : value,
       `${KINDS[auction.kind]} ${auction.market.replace(/-USD$/, "")}`,
     ),
   ]);

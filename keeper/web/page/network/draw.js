@@ -60,5 +60,8 @@ export function colour(address) {
 
 export const shortName = (address) => address.slice(0, 6);
 export const initials = (address) => address.slice(2, 4);
+/** Return a link to what the explorer knows of an ID. */
+export const explore = (id, ...children) =>
+  html("a", { href: `#${encodeURIComponent(id)}` }, ...children);
 export const avatar = (address) =>
   html("b", { class: "avatar", title: address, "--c": colour(address) }, initials(address));

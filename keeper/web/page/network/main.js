@@ -4,6 +4,7 @@
 import { $, clock, count, html, redraw, showAlerts, vouch, write } from "../common.js";
 import { showAuctions } from "./auctions.js";
 import { colour, duration } from "./draw.js";
+import { refreshSearch } from "./explorer.js";
 import { isTroubled, resetPeers, showPeers } from "./peers.js";
 import { showRanking } from "./ranking.js";
 import { resetViews, showViews, viewFigures } from "./views.js";
@@ -58,6 +59,7 @@ function onEvent(event) {
   if (changed.auctions) showAuctions(changed.auctions);
   showRanking(sections.ranking, sections.node);
   showSummary(sections);
+  refreshSearch();
 }
 
 function connect() {

@@ -2,7 +2,7 @@
 // results.
 
 import { $, clock, count, html, keep, minute, redraw, set, svg, write } from "../common.js";
-import { avatar, colour, dollars, duration, shortName, slide, tokens } from "./draw.js";
+import { avatar, colour, dollars, duration, explore, shortName, slide, tokens } from "./draw.js";
 import { isTroubled } from "./peers.js";
 
 const ROWS = 8; // this keeper is listed also if it ranks lower
@@ -52,7 +52,12 @@ function cells(score, place, node, token) {
         html(
           "span",
           "lines",
-          html("b", {}, shortName(score.keeper), isSelf && html("em", {}, "this node")),
+          html(
+            "b",
+            {},
+            explore(score.keeper, shortName(score.keeper)),
+            isSelf && html("em", {}, "this node"),
+          ),
           score.policy && html("small", { class: "policy", title: score.policy }, score.policy),
           score.bond && bondLine(score.bond, node.now_ms),
         ),
