@@ -17,6 +17,7 @@ GREEN = {
     "/status": {"green": True},
     "/readyz": {"ready": True},
     "/overview": {"verdict": {"state": "fine", "title": "", "why": ""}},
+    "/network/state": {"verdict": {"ready": True}},
 }
 WARNED = [(0, {"type": "failure", "message": "Send gas."})]
 
@@ -31,9 +32,16 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
     async def get(path):
         if path == "/readyz" and elapsed() in shown_at:
             return {"ready": True, "notes": ["backend 7 said: E4012"]}
+        if path == "/readyz" and elapsed() in unready_at:
+            return {"ready": False}
         return GREEN[path] if path in pages else None
 
-    shown_at = changes.pop("shown_at", ())
+    shown_at, unready_at = changes.pop("shown_at", ()), changes.pop("unready_at", ())
+    event_error = changes.pop("false_event", "")
+
+    async def false_event(*_):
+        return event_error
+
     lasts_s = math.inf if fault_end == math.inf else 0
 
     again = changes.pop("again", ())
@@ -50,6 +58,7 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         truth=truth,
         is_green=bool,
         audit=lambda *_: "",
+        false_event=false_event,
         extra_runs=0,
     )
     fields = {
@@ -76,6 +85,9 @@ REFUSED = {"done_at": 10**6, "fault_end": math.inf}
         ({"pages": GREEN}, None),
         (LONG, None),
         *((LONG | {"pages": [page]}, "truth") for page in GREEN),
+        ({"pages": ["/network/state"], "unready_at": range(20, 25), "done_at": 30}, None),
+        ({"pages": ["/network/state"], "unready_at": range(20, 30), "done_at": 30}, "truth"),
+        ({"pages": ["/status"], "false_event": "it closed nothing"}, "truth"),
         (LONG | {"messages": []}, "truth"),
         (LONG | {"messages": [(0, {"type": "info", "message": "nothing to do"})]}, "truth"),
         (LONG | {"heartbeats": [0, 60]}, "truth"),

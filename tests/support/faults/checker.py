@@ -15,6 +15,8 @@ from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 
 FALSE_GREEN_S = 30.0
+PAGE_LAG_S = 5.0
+"""After this time, every page must show that /readyz fails."""
 RECOVERY_S = 30.0
 SETTLE_S = 30.0
 """A case goes on for this long after the incident is handled, so that a second payment shows."""
@@ -83,6 +85,7 @@ class Checker:
         self._cause = CauseWatch(world)
         self._green_since: dict[str, float] = {}
         self._danger_since = self._unattended_since = self._done_at = math.inf
+        self._unready_since = math.inf
 
     async def watch(self, at_least_s: float = 0.0) -> Outcome:
         """Return the outcome when the case is over."""
@@ -120,6 +123,8 @@ class Checker:
         status = await world.network.get("/status")
         is_audited = status and truth.done and not self._is_refused()
         if is_audited and (error := story.audit(world, status)):
+            self._fail("truth", error)
+        if status and (error := await story.false_event(world, status)):
             self._fail("truth", error)
         reverted = [selector for chain in world.chains for selector in chain.reverted]
         if reverted and len(world.injections) <= 1:  # in a storm, one event can block another
@@ -186,7 +191,7 @@ class Checker:
         world = self._world
         if not truth.danger or not world.machine.running:
             self._green_since.clear()
-            self._danger_since = self._unattended_since = math.inf
+            self._danger_since = self._unattended_since = self._unready_since = math.inf
             return
         self._danger_since = min(self._danger_since, now)
         self._unattended_since = math.inf if truth.in_transit else min(self._unattended_since, now)
@@ -213,7 +218,17 @@ class Checker:
         message: dict[str, Any] = messages[-1][1] if messages else {"type": "success"}
         if page:
             self._world.log("dashboard: {title} {why}".format(**page["verdict"]))
+        live = await get("/network/state")
+        is_live = live and live.get("verdict", {}).get("ready", True)
+        self._check_pages(
+            ready,
+            {
+                "the live page": is_live,
+                "the dashboard": page and page["verdict"].get("ready", True),
+            },
+        )
         green = {
+            "the live page": is_live and not in_transit,
             "/status": status and self._story.is_green(status),
             "/readyz": ready and ready["ready"] and not in_transit,
             "the dashboard": page and page["verdict"]["state"] == "fine",
@@ -221,6 +236,15 @@ class Checker:
             and (message["type"] == "success" or any(map(message["message"].count, _ALL_IS_WELL))),
         }
         return [name for name, is_green in green.items() if is_green]
+
+    def _check_pages(self, ready: Any, have_green: dict[str, Any]) -> None:
+        """Require that no page has green colours once /readyz has failed for some time."""
+        now = self._world.elapsed()
+        is_unready = ready and not ready["ready"]
+        self._unready_since = min(self._unready_since, now) if is_unready else math.inf
+        pages = [name for name, has_green in have_green.items() if has_green]
+        if pages and now - self._unready_since >= PAGE_LAG_S:
+            self._fail("truth", f"{' and '.join(pages)} can be green, but /readyz fails")
 
     async def _check_advice(self, since_s: float) -> bool:
         """Return False while an alert whose advice was followed still has time to end."""

@@ -33,6 +33,7 @@ COSTLY = (
     "filling",
     "hedging",
     "deleverage",
+    "empty-liquidation",
 )
 """A case of these stories takes several times longer, so they come last."""
 VARIANTS = (

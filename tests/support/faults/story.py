@@ -101,6 +101,10 @@ class Story(ABC):
         """Return how the keeper's accounts in /status differ from the world after the incident."""
         return ""
 
+    async def false_event(self, world: World, status: Mapping[str, Any]) -> str:
+        """Return how one of the dashboard's events differs from the world, or an empty text."""
+        return ""
+
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether /status says that all is well."""
         return all(row["protection"] == "protected" for row in status["guards"])

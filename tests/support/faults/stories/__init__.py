@@ -32,6 +32,7 @@ STORIES = {
     "member": "member:Member",
     "full-block": "member:FullBlock",
     "stop-loss": "stop_loss:StopLoss",
+    "empty-liquidation": "stop_loss:EmptyLiquidation",
     "routing": "member_funds:Routing",
     "vault-theft": "member_funds:VaultTheft",
     "filling": "member_policies:Filling",

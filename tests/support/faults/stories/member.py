@@ -44,6 +44,13 @@ from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
+from tests.support.pages.sentences import (
+    EXECUTED_FILTER,
+    ExecutedLog,
+    all_events,
+    execution_events,
+    false_sentences,
+)
 
 NAMES = {ChainId(launch.FIRST_CHAIN): "hub", ChainId(launch.FIRST_CHAIN + 1): "venue"}
 RULES = replace(ARBITRUM_RULES, block_ms=1_000, final_s=2, has_pool=True)
@@ -189,6 +196,17 @@ class Member(Story):
             unsafe = "the keeper lost its bond for conflicting votes"
         late = not done and world.elapsed() > self.incident_at_s + self.outside_s
         return Truth(done, "a liquidatable position is still open" if late else "", unsafe)
+
+    def _executions(self, world: World) -> list[ExecutedLog]:
+        chain, query = world.chains[1], {"fromBlock": "0x0", "topics": EXECUTED_FILTER}
+        return list(map(ExecutedLog.of, chain.logs(query, len(chain.blocks) - 1)))
+
+    async def false_event(self, world: World, status: Mapping[str, Any]) -> str:
+        """Compare each liquidation's sentences with the venue's logs."""
+        events = await all_events(world.network.get)
+        if not execution_events(events):
+            return ""
+        return next(false_sentences(events, self._executions(world), status["address"]), "")
 
     def events(self) -> Mapping[str, Event]:
         """Return the fault of a block that exceeds the provider's limit on logs."""

@@ -6,6 +6,7 @@ member quotes the order from stand-in exchanges.
 
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -15,7 +16,7 @@ from keeper.devnet import launch
 from tests.support.exchanges.memory_books import SECTION, memory_books
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
-from tests.support.faults.stories.member import MARKET, Member, _hex
+from tests.support.faults.stories.member import FALL, MARKET, Member, _hex
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
 
@@ -72,3 +73,23 @@ class StopLoss(Member):
         """Return the loss of the gas of the account that fires and fills."""
         name = "no-gas-settlement"
         return {name: super().lasting_faults(world)[name]}
+
+
+class EmptyLiquidation(StopLoss):
+    """Ether crashes just after the stop, whose fill leaves the liquidation nothing to close."""
+
+    swept, calm_run_s = "*@venue@eth_sendRawTransaction@*", 60
+    own_sites = ()
+
+    async def incident(self, world: World, prices: Sequence[float]) -> None:
+        """Let ether fall to the stop, and crash while the stop's order waits for its quote."""
+        self._fell, calm = True, self._prices[MARKET]
+        for price in (calm * FALLEN_PPM // 10**6, int(calm * FALL)):
+            self._books["ETH"] = self._prices[MARKET] = price
+            self._publish(world)
+            await trio.sleep(1.5)
+
+    def audit(self, world: World, status: Mapping[str, Any]) -> str:
+        """Check that the story has reached its subject."""
+        sizes = [log.size for log in self._executions(world)]
+        return "" if sizes == [0] or world.injections else f"the executions closed {sizes}"
