@@ -1,26 +1,41 @@
 """Use the trader's page in Chromium, with the real command on a devnet of two keepers.
 
-It counts the clicks to an open position, lends, and withdraws to another chain. It then lowers the
-price in steps of 0.5 % from 1.25 % above the chart's line until keepers liquidate. `--pictures`
-sets stops on the position instead, and renews docs/images/trade.png.
+It counts the clicks to an open position and the RPC requests of the visible tab. It times the end
+of the page's green after faults, lends, and withdraws to another chain. It then lowers the price in
+steps of 0.5 % from 1.25 % above the chart's line until keepers liquidate. `--pictures` sets stops
+on the position instead, and renews docs/images/trade.png.
 """
 
+import json
+import os
 import random
 import re
+import signal
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
+from keeper.settings.home_files import LOCK_FILE
 from tests.support.browser import chromium
-from tests.support.figures import at_most
-from tests.support.trader_page import PageUser, running
+from tests.support.figures import at_most, figure
+from tests.support.trader_page import PageUser, Relay, running
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "trade.png"
 STEP_S = 20
 """The time that each price lasts: enough for an auction and its execution."""
+COUNTED_S = 60
+MAX_REQUESTS = 0.15 * 14.1
+"""Release 0.7.0 made 14.1 requests a second."""
+ACCOUNT_AGE = """
+const token = localStorage.getItem("flowkeeper-trade-token");
+const state = fetch(`state?token=${token}`).then((answer) => answer.json());
+return state.then(({ sections }) => sections.account.age_s);
+"""
 
 
 def open_position(user: PageUser) -> None:
@@ -31,6 +46,34 @@ def open_position(user: PageUser) -> None:
     user.click("#trade [value='3×']")
     user.complete("Open a long")
     user.sees("#map", "Collateral on chain 31501 secures positions on chain 31502")
+
+
+def count_requests(user: PageUser, relays: Sequence[Relay]) -> None:
+    """Print the calls of a tab that shows one position, and the mean age of its figures."""
+    user.sees("#settled", "Nothing is in flight")
+    time.sleep(10)
+    before, ages = sum(relay.calls.total() for relay in relays), []
+    began = time.monotonic()
+    while time.monotonic() < began + COUNTED_S:
+        ages.append(user.browser.run(ACCOUNT_AGE))
+        time.sleep(0.7)
+    calls = sum(relay.calls.total() for relay in relays) - before
+    at_most(
+        "trader_page.requests", calls / (time.monotonic() - began), "calls a second", MAX_REQUESTS
+    )
+    figure("trader_page.mean_age", sum(ages) / len(ages), "s")
+
+
+def time_faults(user: PageUser, relay: Relay, devnet: Path) -> None:
+    """Print for how long the page stays green while a chain or a keeper is suspended."""
+    at_most("trader_page.stopped_chain", user.seconds_until_not_green(relay.is_open.clear), "s", 5)
+    relay.is_open.set()
+    keeper = int((devnet / control.read(devnet).keepers[0]["home"] / LOCK_FILE).read_text())
+    try:
+        seconds = user.seconds_until_not_green(lambda: os.kill(keeper, signal.SIGSTOP))
+    finally:
+        os.kill(keeper, signal.SIGCONT)
+    at_most("trader_page.stopped_keeper", seconds, "s", 5)
 
 
 def lend_and_withdraw(user: PageUser) -> None:
@@ -60,11 +103,16 @@ def main(folder: Path, pictures: bool) -> None:
     """Print the figures."""
     devnet = "devnet up --scenario idle --keep -n 2 --dir net"
     page = f"trade page --devnet net --no-open --port {free_port()}"
-    with (
-        running(folder, devnet, "running in"),
-        running(folder, page, r"http://\S+#\S+") as url,
-        chromium(folder) as browser,
-    ):
+    with ExitStack() as stack:
+        stack.enter_context(running(folder, devnet, "running in"))
+        relays = []
+        for chain, (target, *_) in json.loads((folder / "net/network.json").read_text())[
+            "rpc"
+        ].items():
+            relays.append(stack.enter_context(Relay(target)))
+            page += f" --rpc {chain}={relays[-1].url}"
+        url = stack.enter_context(running(folder, page, r"http://\S+#\S+"))
+        browser = stack.enter_context(chromium(folder))
         (user := PageUser(browser)).open(url)
         open_position(user)
         at_most("trader_page.clicks", user.clicks, "clicks", 5)
@@ -84,6 +132,8 @@ def main(folder: Path, pictures: bool) -> None:
             browser.run("scrollTo(0, 0)")
             browser.picture(PICTURE)
             return
+        count_requests(user, relays)
+        time_faults(user, relays[0], folder / "net")
         lend_and_withdraw(user)
         error = liquidation_error_percent(user, folder / "net")
         at_most("trader_page.liquidation_error", error, "%", 1)

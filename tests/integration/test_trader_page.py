@@ -3,8 +3,10 @@
 import csv
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 from urllib.error import HTTPError
 
 import msgspec
@@ -18,7 +20,9 @@ from keeper.common.amounts import dollars
 from keeper.contracts import encode_call, topic
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
+from keeper.devnet.cluster import scaled_timeout
 from keeper.trader import Client, IntentStep, OutcomeUnknownError, RefusedError, TraderIntent
+from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.page import forms, jobs, liveness, prices
@@ -37,7 +41,7 @@ from tests.support.trader_chains import (
     reverting,
     running_chains,
 )
-from tests.support.trader_page import PageUser, entered, running, serving, until
+from tests.support.trader_page import PageUser, Relay, entered, running, serving, until
 
 __all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil
@@ -87,6 +91,10 @@ def previewed(url, form):
     return {"id": page_request(url, "preview", form)["intent"]["id"]}
 
 
+def account_on(url):
+    return page_request(url, "state")["sections"]["account"]["value"]
+
+
 def states(url):
     return [intent["state"] for intent in page_request(url, "state")["intents"]]
 
@@ -118,7 +126,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.click("#deposit [value='50%']")
         user.complete("Deposit 5,000 USDC on chain 31501")
         user.fill("trade", size="$6000")
-        user.sees("#preview", "Expected price")
+        user.sees("#preview", "Expected priceThe feed's next price")
         user.confirm("Open a long of 2 ETH-USD on chain 31502")
         user.sees("#unfinished", "Waiting for")
     user.sees("#warnings", "The command does not answer")
@@ -139,7 +147,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.sees("#chart .entry", dollars(position["entry_price_e8"] // 100))
         user.sees("#chart .liquidation", dollars(position["liquidation_price_e8"] // 100))
         tab = f"http://127.0.0.1:{port}/#{browser.run('return Object.values(localStorage)[0]')}"
-        assert page_request(tab, "state")["sections"]["account"]["value"].items() <= shown.items()
+        until(lambda: account_on(tab).items() <= shown.items(), lambda: (account_on(tab), shown))
 
         user.fill("protect", stop="2500")
         user.confirm("2,500")
@@ -314,6 +322,50 @@ def test_an_expired_stop_a_failed_order_and_a_liquidation_warn_until_dismissed(
         user.open(url)
         user.sees("#history", "Liquidation")
         assert "liquidated" not in browser.text("#warnings")
+
+
+def test_no_green_is_left_once_a_chain_a_keeper_or_the_command_stops(
+    folder, client, keeper, browser
+):
+    client.deposit(5_000, chain=HUB)
+    trade(client, keeper, 2)
+    user, limit_s = PageUser(browser), scaled_timeout(5)
+    with (
+        ExitStack() as command,
+        ExitStack() as member,
+        Relay(client.connection.endpoints[HUB][0]) as hub,
+    ):
+        node = member.enter_context(Relay())
+        reader = Client(folder, KEY, rpc={HUB: hub.url}, api=[node.url])
+        user.open(command.enter_context(serving(reader)))
+        assert user.seconds_until_not_green(hub.is_open.clear) < limit_s
+        user.sees("#warnings", f"Chain {HUB} does not answer")
+        hub.is_open.set()
+        unready = {"ready": False, "reasons": [{"code": "chain", "text": "no final view"}]}
+        assert user.seconds_until_not_green(partial(node.readiness.update, unready)) < limit_s
+        user.sees("#warnings", "is not ready: no final view")
+        node.readiness["ready"] = True
+        assert user.seconds_until_not_green(node.is_open.clear) < limit_s
+        user.sees("#state", "Keepers not ready")
+        node.is_open.set()
+        assert user.seconds_until_not_green(command.close) < limit_s
+        user.open(command.enter_context(serving(reader)))
+        assert user.seconds_until_not_green(member.close) < limit_s
+        keeper.stop_market(VENUE)
+        user.sees("#warnings", "Keepers have stopped ETH-USD")
+        command.close()
+
+
+def test_a_chain_that_answers_without_new_blocks_counts_as_stopped(client, monkeypatch):
+    monkeypatch.setattr(liveness, "MISSED_BLOCKS", 3)
+    times = iter((100, 103, 103, 106, 106))
+    monkeypatch.setattr(liveness, "CLOCK", SimpleNamespace(unix=times.__next__, unix_s=lambda: 106))
+    pulse = liveness.ChainPulse(client.connection.chain(HUB), block_s=0.5)
+    pulse.note(Head(7, 100))
+    pulse.note(Head(13, 103))
+    assert not pulse.problem()
+    pulse.note(Head(13, 103))
+    assert pulse.problem() == f"the newest known block of chain {HUB} is 3 s old"
 
 
 def test_a_close_survives_another_chains_outage_and_never_ruins_a_hedge(folder, client, keeper):

@@ -9,6 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.snapshot.queries.objects import AccountLoan
 from keeper.snapshot.queries.outcomes import Refusal, RequestState
 from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.account import request_delays
@@ -178,3 +179,107 @@ def test_an_order_fails_once_its_collateral_no_longer_covers_the_credit(net, ref
     intent = trader.execute(plan(trader, ORDER | {"size": "2"})[0])
     assert (intent.state, intent.steps[0].result["reason"]) == ("failed", "not_free")
     assert "they would serve $40.00" in intent.detail
+
+
+def test_max_is_accepted_beside_a_position_and_as_a_refusal_prints_it(net):
+    client, _ = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    withdrawal = {"form": "withdraw", "token": "USDC", "chain": str(HUB)}
+    with pytest.raises(RefusedError, match="open positions need") as refused:
+        plan(client, withdrawal | {"amount": "2000"})
+    typed = plan(client, withdrawal | {"amount": refused.value.remedy.split()[-2]})[0]
+    free, most = (
+        client.show().balances[0].withdrawable,
+        plan(client, withdrawal | {"amount": "100%"})[0],
+    )
+    assert typed.steps[0].terms["amount"] == most.steps[0].terms["amount"] == str(free)
+    assert client.execute(most).state == "completed"
+    assert client.show().health_ppm > 10**6
+
+
+def test_a_request_for_all_follows_a_balance_that_keepers_lower_meanwhile(net, monkeypatch):
+    client, keeper = net
+
+    def collect_first():
+        if client.show().balances[0].deposited == 2_000 * USD:
+            keeper.transfer(
+                HUB, bytes(31) + b"\x01", client.connection.chain(HUB).tokens[0].address, 9 * USD
+            )
+            keeper._new(client.connection.chain(HUB), "Vault", "WithdrawRequested")
+        type(keeper).work(keeper)
+
+    monkeypatch.setattr(keeper, "work", collect_first)
+    assert client.withdraw("all", chain=HUB).amount == 1_991 * USD
+
+
+def test_unused_credit_is_given_back_for_a_loan(net):
+    client, _ = net
+    client.credit(500, chain=VENUE)
+    assert client.show().lendable_uusd == 2_000 * USD
+    client.execute(plan(client, LOAN | {"amount": "100%"})[0])
+    assert not any(venue.credit_uusd for venue in client.show().venues)
+
+
+def test_leaving_takes_dollars_and_needs_a_share(net, folder, answers, informed):
+    client, _ = net
+    leave = LOAN | {"side": "leave", "amount": "50%"}
+    trader = informed(requests=[])
+    with pytest.raises(RefusedError, match="no share of the pool"):
+        plan(trader, leave)
+    answers["first"] = sealed(client, loans=[AccountLoan(VENUE, 800_009_999, 0, 0).json()])
+    with pytest.raises(RefusedError, match=r"take at most \$800.00"):
+        plan(trader, leave | {"amount": "900"})
+    goals = [plan(trader, leave | {"amount": text})[0].goal for text in ("$200", "$800.00")]
+    assert [goal.split()[1] for goal in goals] == ["25.00", "100.00"]
+
+
+def test_a_close_of_a_pending_addition_previews_both_fill_fees(net):
+    client, _ = net
+    client.order("ETH-USD", 1, chain=VENUE)
+    client.order("ETH-USD", "0.02", chain=VENUE, wait=False)
+    intent, preview = plan(client, ORDER | {"side": "close", "size": "100%"})
+    client.execute(intent)
+    charged = sum(entry.fee_uusd for entry in client.history().entries if entry.kind == "close")
+    assert preview.fees_uusd == intent.fees_uusd == charged == 1_730_000
+
+
+def test_an_interrupted_order_and_withdrawal_end_by_their_effect(net):
+    client, keeper = net
+    client.credit(500, chain=VENUE)
+    client.connection.timeout_s = 0
+    intents = plan(client, ORDER | {"size": "1"})[0], client.plan_withdrawal(100, chain=HUB)
+    for intent in intents:
+        with pytest.raises(StillPendingError):
+            client.execute(intent)
+    assert [client.status(intent.id).state for intent in intents] == ["waiting"] * 2
+    client.discard(intents[1].id)
+    where = f"100 USDC stays requested, and keepers pay it to your wallet on chain {HUB}"
+    assert client.status(intents[1].id).detail == f"discarded; {where}"
+    keeper.work()
+    filled = client.status(intents[0].id)
+    assert (filled.state, filled.detail) == ("completed", f"traded on chain {VENUE} at $3,000.00")
+
+
+def test_the_commands_name_a_near_liquidation_a_past_one_and_a_debt(net, folder):
+    def output(line):
+        command = f"trade account {line} --key {folder}/key --network {folder}"
+        result = CliRunner(env={"XDG_STATE_HOME": str(client.state_dir)}).invoke(
+            app, command.split()
+        )
+        return " ".join(result.output.split())
+
+    client, keeper = net
+    client.order("ETH-USD", 6, chain=VENUE)
+    finalize(client, HUB, VENUE)
+    assert "To restore 1.60, deposit $" in output("show")
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 2_600)
+    keeper.liquidate(VENUE, 6 * ETH)
+    shown = output("show")
+    assert "keepers liquidated 6 ETH-USD" in shown
+    assert "cost a bonus of $156.00, and realised a loss of $2,400.00" in shown
+    assert "the account owes $556.00" in shown
+    rest = "Keepers take that from this deposit, and about $444.00 of it remains"
+    deposit = {"form": "deposit", "token": "USDC", "chain": str(HUB), "amount": "1000"}
+    assert rest in plan(client, deposit)[0].cautions[0]
+    assert all(rest in output(f"deposit 1000 --chain {HUB} {dry}") for dry in ("--dry", ""))

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 from unittest.mock import patch
 
@@ -166,6 +167,20 @@ def test_a_withdrawal_takes_the_cheapest_origin_and_combines_several(chains, cli
     intent = client.execute(client.plan_withdrawal(2_500, **options))
     assert [step.chain for step in intent.steps if step.action == "bridge"] == [ETHEREUM, ROLLUP]
     assert chains.tokens(OTHER_ROLLUP, PAYEE) == 2_500 * USD, intent
+
+
+@pytest.mark.parametrize("via", ["across", "cctp:fast", "keepers"])
+def test_the_most_that_can_arrive_is_offered_and_accepted_and_leaves_no_dust(chains, client, via):
+    client.deposit("8100.123456", chain=ROLLUP)
+    withdrawal = partial(client.plan_withdrawal, chain=OTHER_ROLLUP, via=via)
+    with pytest.raises(RefusedError) as refused:
+        withdrawal(9_000)
+    typed, most = withdrawal(refused.value.remedy.split()[-2]), withdrawal("max")
+    assert typed.goal == most.goal
+    assert [plan.steps[0].terms["amount"] for plan in (typed, most)] == ["8100123456"] * 2
+    before = chains.tokens(ROLLUP, client.connection.owner)
+    assert client.execute(most, wait=via != "keepers").state in ("completed", "waiting")
+    assert chains.tokens(ROLLUP, client.connection.owner) == before
 
 
 @pytest.mark.parametrize(

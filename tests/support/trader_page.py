@@ -9,11 +9,14 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import trio
 
@@ -24,8 +27,19 @@ from keeper.trader import Client
 from keeper.trader.page.server import TraderPage
 from tests.support.browser import Browser
 from tests.support.browser_wallet import page_request
+from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 _TEXT = "return [...document.querySelectorAll(arguments[0])].map((node) => node.textContent).join()"
+_HAS_GREEN = """
+const isGreen = (colour) => {
+  const [red, green, blue] = colour.match(/[\\d.]+/g)?.map(Number) ?? [];
+  return green > 1.2 * Math.max(red, blue);
+};
+return [...document.querySelectorAll("body *")].some((node) => {
+  const { color, backgroundColor, stroke } = getComputedStyle(node);
+  return node.checkVisibility() && [color, backgroundColor, stroke].some(isGreen);
+});
+"""
 
 
 @contextmanager
@@ -69,6 +83,55 @@ def running(folder: Path, command: str, ready: str) -> Iterator[str]:
             process.kill()
             process.wait()
             sys.stderr.write(log.read_text())
+
+
+class Relay(LoopbackServer):
+    """Passes JSON-RPC requests on to a chain, and counts their calls.
+
+    Without `is_open`, it holds them like a suspended node. It answers a GET with `readiness`.
+    """
+
+    def __init__(self, target: str = "") -> None:
+        super().__init__(_RelayHandler)
+        self.target, self.url = target, f"http://127.0.0.1:{self.server_port}"
+        self.calls = Counter[str]()
+        self.readiness: dict[str, Any] = {"ready": True, "reasons": []}
+        self.is_open = threading.Event()
+        self.is_open.set()
+
+    def close(self) -> None:
+        """Answer the held requests, and stop listening."""
+        self.is_open.set()
+        super().close()
+
+
+class _RelayHandler(QuietHandler):
+    server: Relay
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        calls = json.loads(body)
+        self.server.calls.update(
+            one["method"] for one in (calls if isinstance(calls, list) else [calls])
+        )
+        self.server.is_open.wait()
+        link = HTTPConnection(urlsplit(self.server.target).netloc)
+        with closing(link):
+            link.request("POST", "/", body, {"content-type": "application/json"})
+            self._answer(200, link.getresponse().read())
+
+    def do_GET(self) -> None:
+        if self.path != "/readyz":
+            return self._answer(404, b"{}")
+        self.server.is_open.wait()
+        readiness = self.server.readiness
+        return self._answer(200 if readiness["ready"] else 503, json.dumps(readiness).encode())
+
+    def _answer(self, status: int, body: bytes) -> None:
+        self.send_response_only(status)
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
 
 
 def entered(url: str) -> str:
@@ -129,6 +192,14 @@ class PageUser:
                 "form.dispatchEvent(new Event('input', { bubbles: true }))",
                 *(form, name, str(value)),
             )
+
+    def seconds_until_not_green(self, fault: Callable[[], object]) -> float:
+        """Wait until the page is green, cause a fault, and time the end of the last green."""
+        until(lambda: self.browser.text("#state") == "Live" and self.browser.run(_HAS_GREEN))
+        began = time.monotonic()
+        fault()
+        self.browser.wait(f"return !(() => {{ {_HAS_GREEN} }})()")
+        return time.monotonic() - began
 
     def confirm(self, goal: str) -> None:
         """Press the button once it names a goal."""

@@ -105,6 +105,7 @@ class PageSections:
 
     def refresh(self) -> None:
         """Read every section again at once."""
+        self._shared.forget()
         self._has_acted = True
         self._poll_now.set()
         self._poll_now = trio.Event()

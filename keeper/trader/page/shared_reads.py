@@ -72,6 +72,11 @@ class SharedConnection(Connection):
         self._polls[chain] = _ChainPoll(head, dict(zip(calls, read.results, strict=True)))
         return head
 
+    def forget(self) -> None:
+        """Drop the results that change slowly, as after an action of the trader."""
+        with self._lock:
+            self._kept = {}
+
     def _fresh(self, chain: ChainId) -> _ChainPoll | None:
         poll = self._polls.get(chain)
         return poll if poll and time.monotonic() - poll.at < FRESH_S else None

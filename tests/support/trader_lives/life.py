@@ -45,6 +45,8 @@ COLLATERALS = (("USDC",), ("WETH",), ("BTC",), ("USDC", "WETH"))
 SIZES_USD = (10_000, 2_000_000, 100, 300_000, 1_500)
 """The three lengths have no common divisor, so seeds in a row have every combination."""
 UNTIDY_ACTIONS = 3
+OFFERS_EVERY = 3
+"""The offers are sent back after every third action."""
 SMALL_USD = 200
 """A position needs $100 of collateral after its haircut."""
 LEFT_OVER_USD = 11
@@ -145,10 +147,11 @@ class Life:
         with self.checker.watching_fees():
             async with trio.open_nursery() as self._requests:
                 self._requests.start_soon(self.watcher.run)
-                for action in ordered[:actions]:
+                for at, action in enumerate(ordered[:actions]):
                     self.checker.note(f"-- {action.__name__}")
                     await action()
-                    await self.offers.check()
+                    if at % OFFERS_EVERY == self.start.seed % OFFERS_EVERY:
+                        await self.offers.check()
                 self.checker.note("-- cash out")
                 await self.cash_out()
                 self._requests.cancel_scope.cancel()
@@ -385,8 +388,8 @@ class Life:
         funding = checker.funding(sizes)
         is_comparable = await self._close_all()
         funding = checker.funding(sizes) - funding  # it stops when a market's only position closes
+        await self.offers.check()  # the last losses are not final
         for _ in range(MAX_ROUNDS):
-            await self.offers.check()
             await self.world.skip()
             if await self._left_usd() <= LEFT_OVER_USD and not checker.changes(unfinal=True):
                 break

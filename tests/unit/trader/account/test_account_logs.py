@@ -31,6 +31,9 @@ class OldChain:
     def head(self, _):
         return Head(self.height, 0)
 
+    def seldom(self, _, read):
+        return read()
+
     def request(self, *_, decode):
         return self.branch
 

@@ -6,6 +6,7 @@ import pytest
 
 from keeper.chain.port import BlockRef, Log
 from keeper.common.abi import word
+from keeper.contracts.records.perps import REALISED_TOPIC
 from keeper.contracts.records.pool import WISHED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC, DEPOSITED_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.snapshot.queries.objects import AccountRequest
@@ -13,11 +14,10 @@ from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.sealed import Missing
 from keeper.trader.connection.reader import Head
-from keeper.trader.vault import cash_out
+from keeper.trader.venue.credit import credits_before_loan
 from tests.support.models.clearing import USD, USDC, WETH, A, B, address
 from tests.support.models.statements import (
     cash,
-    connection_to,
     ether,
     position,
     statement_of,
@@ -148,9 +148,26 @@ def test_dollars_pay_a_debt_before_other_tokens_do():
     assert 580 * USD < statement.withdrawable(A, USDC) <= 600 * USD
 
 
-def test_a_final_debt_keeps_only_its_own_amount_from_a_whole_withdrawal(monkeypatch):
+def test_a_final_debt_keeps_only_its_own_amount_from_a_whole_withdrawal():
     sealed = [cash(100_000), replace(unsettled(0), quote=-USD // 10)]
-    statement, chain = statement_of(sealed[:1], sealed, **KEEPER), connection_to().chain(A)
-    monkeypatch.setattr(cash_out, "read_statement", lambda *_, **__: statement)
-    token = next(token for token in chain.tokens if token.asset == USDC)
-    assert USD // 10 <= cash_out.kept_for_losses(None, chain, token, sealed[0].size) < USD // 9
+    statement = statement_of(sealed[:1], sealed, **KEEPER)
+    assert USD // 10 <= sealed[0].size - statement.withdrawable(A, USDC) < USD // 9
+
+
+def test_a_recent_loss_stays_although_a_later_gain_covers_it():
+    def kept(*totals):
+        logs = events(*([(REALISED_TOPIC, total * USD % 2**256)] for total in totals), chain=B)
+        statement = statement_of([cash(1_000)], realised=totals[-1], events=logs, **KEEPER)
+        return 1_000 * USD - statement.withdrawable(A, USDC)
+
+    assert kept(-300, 50) - kept(50) == pytest.approx(300 * USD, rel=0.05)
+
+
+def test_unused_credit_is_free_and_lendable_but_a_requested_one_is_not():
+    place = B, address(B, "Perps")
+    statement = replace(statement_of([cash(1_000)], **KEEPER), credits={place: 2_000 * USD})
+    assert statement.free_uusd < 0 < 900 * USD < statement.releasable_uusd
+    assert statement.lendable_uusd == 1_000 * USD
+    assert credits_before_loan(statement, statement.lendable_uusd) == {B: 0}
+    request = AccountRequest(RequestKind.CREDIT, B, 1, 3_000 * USD, RequestState.WAITING)
+    assert replace(statement, requests=(request,)).lendable_uusd == 0

@@ -1,5 +1,6 @@
 """The history adds up to the wallet, and the shown profit has every cost."""
 
+import csv
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -305,3 +306,22 @@ def test_a_past_price_is_found_in_any_phase_of_its_feed_and_is_then_stored(tmp_p
         assert prices == [1, 333, 500, 501, 777, 1_000]
         store.save()
         store = PastValueStore(tmp_path / "past.json")
+
+
+def test_a_debt_that_was_written_off_is_no_fee_and_no_profit_of_a_later_position(history_of):
+    chains = Chains()
+    chains.deposit(1, DOLLAR, 1_000 * USD)
+    chains.add(2, (REALISED_TOPIC, b"", -1_093 * USD), chain=B)
+    chains.balance(3, DOLLAR, 0)
+    chains.deposit(4, DOLLAR, 5_000 * USD)
+    chains.add(5, (POSITION_TOPIC, ETH, UNIT, -2_000 * USD), chain=B)
+    statement = sealed(cash(5_000), position(1), realised=-1_093)
+    history = history_of(chains, statement)
+    assert (history.totals.borrowing_fee_uusd, history.totals.written_off_uusd) == (0, 93 * USD)
+    rows = list(csv.DictReader(history.csv().splitlines()))
+    assert sum(float(row["realised_usd"] or 0) for row in rows) == -1_000
+    assert sum(float(row["wallet_change"] or 0) for row in rows) == -6_000
+    held = replace(statement.state.positions[0], entry_price_e8=2_000 * E8, net_profit_uusd=0)
+    reader = profit.ProfitReader(chains, PastValueStore(None))
+    (shown,) = reader.with_profit(replace(statement.state, positions=(held,)), statement).positions
+    assert (shown.total_profit_uusd, shown.spread_uusd) == (None, pytest.approx(3 * USD, rel=0.01))

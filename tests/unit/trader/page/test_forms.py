@@ -4,7 +4,9 @@ import re
 
 import pytest
 
+from keeper.common.amounts import parse_units
 from keeper.common.errors import ConfigError
+from keeper.trader.account.figure_text import offer_text
 from keeper.trader.page.forms import read_number
 
 
@@ -26,3 +28,9 @@ def test_a_number_with_one_meaning_is_read(text, thousandths):
 def test_any_other_text_is_refused_with_the_cause(text, cause):
     with pytest.raises(ConfigError, match=re.escape(cause)):
         read_number(text, 3, "Amount")
+
+
+@pytest.mark.parametrize("units", [6_247, 6_247_000, 1_393_844, 500, 10**9, 12_300, 999_999])
+def test_an_offer_is_read_as_it_is_printed_by_the_page_and_by_a_command(units):
+    text = offer_text(units, 3)
+    assert read_number(text, 3, "Amount") == parse_units(text, 3, "AMOUNT") == units
