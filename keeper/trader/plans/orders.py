@@ -18,7 +18,7 @@ from keeper.trader.venue.price_limits import refuse_tight_limit
 from keeper.trader.venue.trigger_review import TriggerReview, review_trades
 
 
-class OrderPlanner(PositionPlanner):
+class TradePlanner(PositionPlanner):
     """Builds the intent of one order. A size is signed to open, and positive to close."""
 
     def add_order(

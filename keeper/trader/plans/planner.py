@@ -3,10 +3,10 @@
 Planning reads the chains and sends nothing.
 """
 
-from keeper.trader.plans.orders import OrderPlanner
+from keeper.trader.plans.orders import TradePlanner
 from keeper.trader.plans.protection import ProtectionPlanner
 from keeper.trader.plans.withdrawals import WithdrawalPlanner
 
 
-class Planner(WithdrawalPlanner, OrderPlanner, ProtectionPlanner):
+class Planner(WithdrawalPlanner, TradePlanner, ProtectionPlanner):
     """Builds one intent of any kind."""
