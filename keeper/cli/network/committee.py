@@ -250,7 +250,8 @@ def recover(
     home: Home,
 ) -> None:
     """Recover this member's lost or outdated share from the ceremony's public record."""
-    typer.echo(CeremonyHome(home, announce=partial(typer.echo, err=True)).recover(record))
+    operator = CeremonyHome(home, keyfile.PRODUCTION_KDF_COST, partial(typer.echo, err=True))
+    typer.echo(operator.recover(record))
 
 
 app.command()(resume)

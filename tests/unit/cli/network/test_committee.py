@@ -62,7 +62,8 @@ def test_a_share_is_restored_with_its_public_files(
 def test_a_later_record_replaces_a_share_and_another_keys_record_is_kept(tmp_path, monkeypatch):
     net, given = KeyedCommittee(), tmp_path / "given.bin"
     settings = SimpleNamespace(keys=tmp_path, password=lambda: "word")
-    monkeypatch.setattr(committee, "_open_home", lambda _: (settings, net.keys))
+    monkeypatch.setattr("keeper.settings.config.load", lambda _: settings)
+    monkeypatch.setattr("keeper.settings.keys.load", lambda *_: net.keys)
     monkeypatch.setattr("p2p.frost.keyfile.PRODUCTION_KDF_COST", TEST_KDF_COST)
     first = net.ceremony()
     second, other = net.ceremony(first), net.ceremony()
