@@ -17,7 +17,7 @@ from keeper.cli.main import app, exit_with_error
 from keeper.common.units import ChainId
 from keeper.trader.connection import session as connection
 from keeper.transactions.sessions.session import Session
-from tests.support.faults.blocking import in_loop, run_blocking
+from tests.support.faults.blocking import as_thread, in_loop, run_blocking
 
 USAGE_STATUS = 2
 Runner = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -51,7 +51,11 @@ async def run_client(command: Callable[[], Any]) -> Any:
         return SimpleNamespace(run=lambda work: in_loop(work, session))
 
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=partial(in_loop, trio.sleep))
-    with patch.multiple(connection, BlockingSession=blocking_session, time=clock):
+    with (
+        patch.multiple(connection, BlockingSession=blocking_session, time=clock),
+        patch("trio.to_thread.run_sync", as_thread),  # `keeper wallet` runs its client in a thread
+        patch("trio.from_thread.run", in_loop),
+    ):
         async with trio.open_nursery() as nursery:
             result = await outcome.acapture(run_blocking, command)
             nursery.cancel_scope.cancel()
