@@ -38,6 +38,7 @@ from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.network_file import load_network, network_file
 from keeper.trader.connection.pending import pending_transactions
+from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import TIMEOUT_S, USDC, Connection, Wallet
 from keeper.trader.connection.waits import waits_on
 from keeper.trader.execution import NOTHING_TO_CLOSE, IntentExecution
@@ -339,6 +340,7 @@ class Client:
         spec = self.connection.chain(chain)
         asset = self.connection.token(spec, token)
         receiver = arguments.address(to or self.address)
+        check_payment(self.connection, receiver, spec.id)
         if is_all := arguments.decimal_text(amount).strip().lower() == "all":
             statement = read_statement(self.connection)
             if not wait:

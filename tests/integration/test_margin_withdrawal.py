@@ -94,7 +94,7 @@ def test_a_large_margin_balance_is_requested_in_parts(net, monkeypatch):
     assert "add --wait" in refusal
 
     first = withdraw(net)
-    assert (first.exit_code, json.loads(first.stdout)[0]["amount"]) == (1, "40500")
+    assert (first.exit_code, json.loads(first.stdout)[0]["amount"]) == (1, "40500"), first.output
     assert "part 3 of 3: 79,935 USDC" in first.stderr
     net.keeper.work()
     early = withdraw(net)

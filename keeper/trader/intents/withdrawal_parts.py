@@ -323,7 +323,7 @@ class PartRequests:
         self._progress.request = None
         self._progress.from_block = None
         self._progress.next_at = None
-        if self._step.terms.schedule or self._step.terms.needs_parts:
+        if self._step.terms.schedule or self._progress.parts:
             self._connection.wait("the endpoints", attempt, _RESUME)
         else:
             self._send(amount)

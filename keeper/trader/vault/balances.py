@@ -26,7 +26,7 @@ from keeper.trader.account.newest import vaults
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.errors import RefusedError
-from keeper.trader.connection.receiver import check_payment, check_wallet_exists
+from keeper.trader.connection.receiver import check_wallet_exists
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.trader.venue.credit import lower_credit, without_unused
 from keeper.trader.venue.trigger_review import danger_texts
@@ -211,12 +211,11 @@ def above_limit(
 def request_withdrawal(
     connection: Connection, chain: ChainSpec, token: Token, amount: int, to: bytes, *, check: bool
 ) -> Withdrawal:
-    """Give back credit that would block a withdrawal, and request the withdrawal.
+    """Give back credit that would block a withdrawal, and request it to a checked receiver.
 
     Raises:
         RefusedError: the vault holds less or can never pay it, or positions need the collateral.
     """
-    check_payment(connection, to, chain.id)
     balance, vault = largest_balance(connection, chain, token)
     if balance < amount:
         raise BalanceTooLowError(
