@@ -79,13 +79,15 @@ async def output_of(
     return ended.output
 
 
-async def run_command(command: Any, words: Sequence[str], stdout: TextIO, stderr: TextIO) -> int:
+async def run_command(
+    command: Any, words: Sequence[str], stdout: TextIO, stderr: TextIO, run: Runner = run_blocking
+) -> int:
     """Return the exit status. An error for which `keeper` would print a traceback is raised.
 
     `command` is `keeper.cli.main.app`, or the result of `typer.main.get_command` for it.
     """
     with redirect_stdout(stdout), redirect_stderr(stderr):
-        return cast(int, await run_blocking(partial(exit_status, command, words)))
+        return cast(int, await run(partial(exit_status, command, words)))
 
 
 def exit_status(command: Any, words: Sequence[str]) -> object:

@@ -25,7 +25,7 @@ from keeper.devnet.operators import PASSWORD, Operator
 from keeper.node import supervisor
 from keeper.settings import config, keys
 from tests.support.faults.machine import node_of
-from tests.support.in_process import run_command
+from tests.support.in_process import run_client, run_command
 
 _log = ContextVar[TextIO]("log_of_node")
 
@@ -135,7 +135,7 @@ def keepers_as_tasks() -> Iterator[None]:
                 patch.dict(os.environ, options.get("env", {})),
                 patch("sys.stdin", io.StringIO(options.get("stdin", b"").decode())),
             ):
-                status = await run_command(app, command[len(program) :], output, notes)
+                status = await run_command(app, command[len(program) :], output, notes, run_client)
         return CompletedProcess(
             command, status, output.getvalue().encode(), notes.getvalue().encode()
         )
