@@ -22,7 +22,7 @@ from keeper.web.server import Server
 from tests.integration.test_wallet_page import ACCOUNT, MARKUP, PAYMENT
 from tests.support.conditions import Reports
 from tests.support.dashboard import KEEPERS, ME, DashboardFixture
-from tests.support.models.clearing import A
+from tests.support.models.clearing import ETH, UNIT, USD, A, B, trader
 from tests.support.pages.colours import GREEN_S, seconds_of_green, until_green
 
 
@@ -160,6 +160,17 @@ def test_an_author_reaches_its_lost_bid_in_two_clicks(browser, keeper, start):
     bids = browser.wait("return document.querySelector('#explorer .auction ol')?.innerText")
     assert f"{short(ME)} $8.90 Lost. Another keeper bid more." in " ".join(bids.split())
     assert "This keeper has the auctions since" in browser.text("#explorer .reach")
+
+
+def test_a_newly_endangered_account_comes_first(browser, keeper):
+    first = "return document.querySelector('.position')?.dataset.key"
+    browser.open(keeper.url)
+    assert browser.wait(first) != "0x" + trader(9).hex()
+    keeper.fixture.env.deposit(trader(9), A, USD)
+    keeper.fixture.env.chains[B].set_position(trader(9), ETH, UNIT, -2_000 * USD)
+    keeper.fixture.view()
+    keeper.poll()
+    browser.wait(f"{first} === arguments[0]", "0x" + trader(9).hex())
 
 
 def test_a_search_keeps_foreign_text_as_text(browser, keeper):

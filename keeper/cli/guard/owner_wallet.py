@@ -53,7 +53,7 @@ async def keeper_verdict() -> dict[str, Any]:
     verdict = settings and await get_json(settings.http.host, settings.http.port, "/verdict")
     if settings and isinstance(verdict, dict) and is_running(settings.home):
         return verdict
-    why = "Signed orders act only while a keeper runs: `keeper run` starts one."
+    why = "Signed orders act only while a keeper runs."
     silent = {"state": "unknown", "title": "No keeper answers here.", "why": why}
     return {"ready": False, "alerts": [silent]}
 

@@ -106,9 +106,9 @@ class Explorer:
             return None
         return ExploredAccount(
             id=account,
-            equity_uusd=margin and margin.equity,
-            imr_uusd=margin and margin.imr,
-            mmr_uusd=margin and margin.mmr,
+            equity_uusd=margin.equity if margin else None,
+            imr_uusd=margin.imr if margin else None,
+            mmr_uusd=margin.mmr if margin else None,
             health_ppm=min(margin.health_ppm, 2**53) if margin and margin.mmr else None,
             legs=self._accounts.leg_rows(newest.book.marks, legs),
         ).json()
@@ -144,7 +144,7 @@ def _auction(record: AuctionRecord, auction: FollowedAuction) -> Json[ExploredAu
             for bid in record.bids
         ],
         lacks=record.lacks and sentence(record.lacks),
-        liquidation=auction.effect and _liquidation(auction, auction.effect),
+        liquidation=_liquidation(auction, auction.effect) if auction.effect else None,
     ).json()
 
 

@@ -84,7 +84,7 @@ class LivePage:
             parts.network,
             history,
             accounts,
-            lambda: epochs.snapshots and epochs.snapshots.newest,
+            lambda: epochs.snapshots.newest if epochs.snapshots else None,
             lambda: self._scoreboard.state.missed_views,
         )
         self._policies = PolicyNames(parts.home, parts.keys.address, control_of(parts.store))

@@ -176,9 +176,7 @@ class NetworkAccounts:
             falls=_after_price_moves(newest.book.marks, legs),
             last=last["text"] if last else None,
             last_at=last["at"] if last else None,
-            next="Liquidation if its health factor falls below 1.00"
-            if margin.healthy
-            else "Keepers are bidding to liquidate it",
+            next=_next_step(legs, is_healthy=margin.healthy),
             legs=self.leg_rows(newest.book.marks, legs),
             proven=sealed is not None and raw in sealed.state.registry,  # /proof has it
         ).json()
@@ -201,6 +199,14 @@ class NetworkAccounts:
             amount=f"{amount:,.4f} {unit}" if leg.size else None,
             uusd=leg_value(marks, leg),
         ).json()
+
+
+def _next_step(legs: Sequence[Leg], *, is_healthy: bool) -> str:
+    if is_healthy:
+        return "Liquidation if its health factor falls below 1.00"
+    if any(leg.kind is LegKind.PERP and leg.size for leg in legs):
+        return "Keepers are bidding to liquidate it"
+    return "No position is left. Its debt takes its collateral, and the rest is written off"
 
 
 def leg_value(marks: Marks, leg: Leg) -> int | None:

@@ -331,6 +331,7 @@ class Overview:
         while True:
             with trio.move_on_after(ALIVE_S):
                 await until.wait()
+            if until.is_set():
                 return
             if self._polls.age_s <= MAX_POLL_AGE_S:
                 await send(b"event: alive\ndata: {}\n\n")

@@ -29,7 +29,7 @@ class StopLoss(Member):
     """See the module."""
 
     instant_events = frozenset[str]()
-    own_sites = ("network/duties/",)
+    own_sites: tuple[str, ...] = ("network/duties/",)
     outside_s = 2 * ROUND_S + 1
 
     async def join(self, world: World, stack: AsyncExitStack) -> None:
