@@ -3,6 +3,9 @@
 `--part sweep` or `--part devnet` runs one of the two. With `--virtual`, the devnet runs on virtual
 time, where no keeper waits for a CPU. Otherwise the benchmark follows every process's memory.
 `--part money` compares the members' ledgers with the chains, and withdraws a keeper's funds.
+`--part pages` compares ten minutes of events and liquidations on the pages with the chains and the
+trader's client. `--part green` suspends a keeper and a chain while a browser watches, and
+`--part holds` times the pages' requests with 20,000 accounts.
 
 `scripts/bench arena --minutes N` sets another duration than an hour, and `--prices FILE` another
 day than the invented one. The devnet is stopped after a third of the time, so the last half belongs
@@ -31,9 +34,11 @@ from keeper.devnet.scenarios.arena.game import MAX_PROFIT_ERROR, REPORTING
 from keeper.devnet.scenarios.arena.money import MAX_ERROR_USD
 from scripts.benches._bid_sweep import print_sweep
 from tests.support.figures import at_least, at_most, figure
+from tests.support.pages.arena import print_green, print_pages
+from tests.support.pages.crowd import print_holds
 from tests.support.resource_usage import FLAT, private_mb, progress
 
-SAMPLE_S = 2.0
+SAMPLE_S, PAGES_MINUTES = 2.0, 10
 VIRTUAL_KEEPER = (sys.executable, "-m", "tests.support.virtual_devnet")
 
 Samples = dict[str, list[tuple[float, float]]]
@@ -102,7 +107,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--prices")
-    parser.add_argument("--part", choices=("sweep", "money", "devnet"))
+    parser.add_argument("--part", choices=("sweep", "money", "devnet", "pages", "green", "holds"))
     parser.add_argument("--virtual", action="store_true")
     options = parser.parse_args()
     if options.part in (None, "sweep"):
@@ -113,6 +118,12 @@ def main() -> None:
             subprocess.run([sys.executable, "-m", module, "--finality", finality_s], check=True)
     if options.part in (None, "devnet"):
         _run_devnet(options)
+    if options.part in (None, "pages"):
+        print_pages(60 * min(options.minutes, PAGES_MINUTES))
+    if options.part in (None, "green"):
+        print_green()
+    if options.part in (None, "holds"):
+        print_holds()
 
 
 def _run_devnet(options: argparse.Namespace) -> None:
