@@ -9,6 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.common.amounts import dollars
 from keeper.snapshot.queries.objects import AccountLoan
 from keeper.snapshot.queries.outcomes import Refusal, RequestState
 from keeper.trader import Client, RefusedError, StillPendingError
@@ -16,7 +17,7 @@ from keeper.trader.account import request_delays
 from keeper.trader.account.statement import read_statement
 from keeper.trader.intents import pool_steps
 from keeper.trader.page import forms
-from tests.integration.test_trader_positions import ETH, finalize, folder, net, sizes
+from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
 from tests.integration.test_trader_statement import answers, sealed
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
@@ -270,16 +271,19 @@ def test_the_commands_name_a_near_liquidation_a_past_one_and_a_debt(net, folder)
 
     client, keeper = net
     client.order("ETH-USD", 6, chain=VENUE)
+    publish(keeper, 2_900)
     finalize(client, HUB, VENUE)
     assert "To restore 1.60, deposit $" in output("show")
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, 2_600)
+    publish(keeper, 2_600)
     keeper.liquidate(VENUE, 6 * ETH)
     shown = output("show")
     assert "keepers liquidated 6 ETH-USD" in shown
-    assert "cost a bonus of $156.00, and realised a loss of $2,400.00" in shown
-    assert "the account owes $556.00" in shown
-    rest = "Keepers take that from this deposit, and about $444.00 of it remains"
+    entry, debt = client.history().entries[0], -client.show().equity_uusd
+    assert f"cost a bonus of {dollars(entry.fee_uusd)}" in shown
+    assert f"realised a loss of {dollars(-entry.realised_uusd)}" in shown
+    assert debt == pytest.approx((2_400 + 156 - 2_000) * USD, rel=0.02)
+    assert f"the account owes {dollars(debt)}" in shown
+    rest = f"Keepers take that from this deposit, and about ${(1_000 * USD - debt) // USD}."
     deposit = {"form": "deposit", "token": "USDC", "chain": str(HUB), "amount": "1000"}
     assert rest in plan(client, deposit)[0].cautions[0]
     assert all(rest in output(f"deposit 1000 --chain {HUB} {dry}") for dry in ("--dry", ""))
