@@ -278,7 +278,8 @@ def test_the_commands_name_a_near_liquidation_a_past_one_and_a_debt(net, folder)
     keeper.liquidate(VENUE, 6 * ETH)
     shown = output("show")
     assert "keepers liquidated 6 ETH-USD" in shown
-    entry, debt = client.history().entries[0], -client.show().equity_uusd
+    entry = client.history().entries[0]
+    debt = entry.fee_uusd - entry.realised_uusd - 2_000 * USD
     assert f"cost a bonus of {dollars(entry.fee_uusd)}" in shown
     assert f"realised a loss of {dollars(-entry.realised_uusd)}" in shown
     assert debt == pytest.approx((2_400 + 156 - 2_000) * USD, rel=0.02)

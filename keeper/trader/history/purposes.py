@@ -13,6 +13,8 @@ from keeper.trader.history.fills import HistoryEntry
 from keeper.trader.history.movements import BalanceMovement
 
 DEBT = "debt"
+CLOCK_ERROR_S = 15
+"""A cause and its transfer are on different chains, whose clocks differ."""
 MINOR_PERCENT = 3
 """A smaller part of a transfer is not named. The value of a token that pays is as uncertain."""
 
@@ -55,7 +57,7 @@ def with_purposes(
             unpaid = [
                 replace(cause, name=DEBT) if cause.owed_uusd > 0 else cause for cause in unpaid
             ]
-        while later and later[0].time <= row.time:
+        while later and later[0].time <= row.time + CLOCK_ERROR_S:
             unpaid.append(later.pop(0))
         if row.value_uusd is None:
             yield row

@@ -146,7 +146,7 @@ export function showTables({ sections: { account, history, pools }, texts }) {
   showTable($("#positions"), POSITIONS, positions, [
     positions?.length === 0 && "no open position.",
     positions?.some((row) => row.total_profit_uusd == null) &&
-      `the profit is before the borrowing fee, which is not known apart${cause && `: ${cause}`}.`,
+      `the profit is before the borrowing fee, which is unknown${cause && `: ${cause}`}.`,
     texts.profit && `the account's profit after all costs is ${texts.profit}.`,
   ]);
   showTable($("#history"), HISTORY, events, [

@@ -23,7 +23,7 @@ FEE, LOSS = ("trading fee", 3), ("loss", 1_560)
 )
 def test_a_transfer_has_the_names_of_its_causes(events, purposes):
     rows, causes = [], []
-    for time, event in enumerate(events, 1):
+    for time, event in zip(range(100, 9_000, 100), events, strict=False):
         row = 1, time, time, ""
         if isinstance(event, tuple):
             causes.append(TransferCause(time, *event))
