@@ -17,7 +17,6 @@ from tests.support.faults import clock
 clock.install()
 
 import json
-import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -204,27 +203,23 @@ async def _calls_a_day(world: World, services: Sequence[str]) -> list[int]:
     return [24 * sum(len(one.kinds) for one in sent if one.service == name) for name in services]
 
 
-async def idle() -> list[bool]:
+async def _idle(story: Callable[[], Story], limits: Mapping[str, int]) -> list[bool]:
     """Count the calls of an hour without an incident, as calls a day."""
-    guard = {"base": 20_000, "arbitrum": 3_500, "circle": math.inf}
-    stories: dict[str, tuple[Story, Mapping[str, float]]] = {
-        "guard_own_funds": (BridgedRescue(), guard),
-        "guard_order": (BridgeOrderRescue(), guard),
-        "liquidator": (AaveLiquidation(), {"base": 150_000}),
-    }
-    goals = []
-    for name, (story, limits) in stories.items():
-        async with built(story) as runner:
-            _, counts = runner.run_beside_node(partial(_calls_a_day, runner.world, list(limits)))
-        for (service, limit), count in zip(limits.items(), counts or (), strict=True):
-            goals.append(at_most(f"steady_idle_{name}_{service}", count, "calls a day", limit))
-    return goals
+    async with built(story()) as runner:
+        _, counts = runner.run_beside_node(partial(_calls_a_day, runner.world, list(limits)))
+    return [
+        at_most(f"steady_idle_{service}", count, "calls a day", limit)
+        for (service, limit), count in zip(limits.items(), counts or (), strict=True)
+    ]
 
 
-PARTS = {
-    part.__name__: part for part in (cctp_order, cctp_own_funds, across_order, interest, gas, idle)
+GUARD_CALLS = {"base": 20_000, "arbitrum": 3_500}
+PARTS: dict[str, Callable[[], Awaitable[list[bool]]]] = {
+    **{part.__name__: part for part in (cctp_order, cctp_own_funds, across_order, interest, gas)},
+    "idle_own_funds": partial(_idle, BridgedRescue, GUARD_CALLS),
+    "idle_order": partial(_idle, BridgeOrderRescue, GUARD_CALLS),
+    "idle_liquidator": partial(_idle, AaveLiquidation, {"base": 150_000}),
 }
-
 
 if __name__ == "__main__":
     sys.exit(int(not all(trio.run(PARTS[sys.argv[1]]))))
