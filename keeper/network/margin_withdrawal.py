@@ -140,7 +140,8 @@ class MarginWithdrawal:
             is_single=is_single and not wait,
         )
         self._earlier = units - claim.units
-        self._stored = self._step.progress.request = request and self._withdrawal_of(request)
+        if request:
+            self._stored = self._step.progress.request = self._withdrawal_of(request)
 
     def _announce(
         self,

@@ -50,7 +50,8 @@ class SharedConnection(Connection):
     def of(cls, connection: Connection) -> SharedConnection:
         """Return one with the settings and the endpoints of another connection."""
         values = {one.name: getattr(connection, one.name) for one in fields(Connection)}
-        return cls(**values | {"_memories": {}})
+        del values["_memories"]  # a preview must not reuse what a poll has read
+        return cls(**values)
 
     def poll(self, chain: ChainId) -> Head:
         """Read a chain's recurring calls, and return their block."""

@@ -232,8 +232,8 @@ class Life:
         """Withdraw a part of the first collateral, or in every third life the most of it."""
         token = self.random.choice(self.start.collateral)
         if token != "BTC":
-            part = self.random.choice(("10%", "25%"))
-            await self._withdraw(self.home, token, part if self.start.seed % 3 else "all")
+            share = self.random.choice(("10%", "25%"))
+            await self._withdraw(self.home, token, share if self.start.seed % 3 else "all")
         elif (part := await self._satoshis() // 10) >= NETWORK.min_deposit:
             self.watcher.begin_request()
             await self.owner.withdraw_bitcoin(part)
