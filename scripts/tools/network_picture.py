@@ -16,11 +16,12 @@ from tests.support.browser import chromium
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "network.png"
 WIDTH = 1280
-HEIGHT = 1125
+HEIGHT = 1250
 WAIT_S = 300
 PARTS = (
     "body[data-state=live]",
-    ".rows > :nth-child(6)",
+    "#voting[data-level=all]",
+    ".rows > :nth-child(8)",
     "[data-kind=order]",
     "[data-kind=liquidation][data-stage=paid]",
     "[data-step=running]",
@@ -28,11 +29,10 @@ PARTS = (
 STOP_IF_SHOWN = """
 if (!arguments[0].every((part) => document.querySelector(part))) return false;
 window.stop();
-const now = Date.now();
-Date.now = () => now;
+for (let timer = setTimeout(() => {}); timer; timer--) clearTimeout(timer);
 return true;
 """
-"""Ends the stream and stops the page's clock, so that a slow capture still shows that moment."""
+"""Ends the stream and the page's timers, so that a slow capture still shows that moment."""
 SLIDE_S = 0.6
 """The time in which new rows move to their places."""
 

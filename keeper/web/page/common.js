@@ -202,7 +202,7 @@ export function keep(list, rows, keyOf, make, update) {
 
 // ---- the keeper's state
 
-const SILENT_MS = 3_500; // servers answer once a second
+const SILENT_MS = 3_000; // servers answer once a second
 let silence = 0;
 
 /**

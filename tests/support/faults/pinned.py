@@ -48,7 +48,9 @@ PINNED: dict[str, tuple[str, ...]] = {
         "unknown-error@venue@eth_call:eff4b60d@20+inf"
         "@network/duties/due_calls/sender.py:_simulate_batch",
     ),
+    "empty-liquidation": (),  # its run without faults had a false event
     "member": (
+        "sequencer-outage@venue@*@15+60",
         "too-many-logs@*@*@19+0",
         "clock-ahead@*@*@5+60",
         "clock-behind@*@*@5+60",

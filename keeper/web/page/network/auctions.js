@@ -4,7 +4,7 @@
 import { $, count, html, icon, keep, redraw, set } from "../common.js";
 import { avatar, colour, dollars, explore, initials, price, shortName, slide } from "./draw.js";
 
-const ROWS = 6;
+const ROWS = 8;
 const OPEN_ROWS = 2;
 const ENDED_ROWS = 2; // ended auctions keep some rows, also during a crash
 const MAX_BIDS = 4;
