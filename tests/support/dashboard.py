@@ -13,6 +13,7 @@ from typing import Any, cast
 from unittest.mock import Mock
 
 import trio
+from eth_abi.abi import encode as abi_encode
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import IndexedBlock
@@ -246,8 +247,9 @@ class DashboardFixture:
         log(*event)
         block = BlockRef(model.id, BlockNumber(model.number + 1), b"")
         topics = type_hash(event[1]), *event[2]
+        data = abi_encode(event[3], event[4:]) if event[3] else b""
         self.history.add_logs(
-            [Log(block, 0, transaction_in(model.id, block.number), b"", topics, b"")]
+            [Log(block, 0, transaction_in(model.id, block.number), b"", topics, data)]
         )
 
     def routes(self) -> dict[str, Route]:

@@ -55,11 +55,15 @@ class NoShow:
 
 def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
     """Yield the executed tasks, sorted by task."""
-    for (task, account, keeper), data in rows(
-        records, spec.contract("Awards"), EXECUTED_TOPIC, topics=3, words=5
-    ):
-        rank, *amounts = (unsigned(data, index) for index in (0, 2, 3, 4))
-        yield Execution(spec.id, task, account, address(keeper), rank, data[32:64], *amounts)
+    for topics, data in rows(records, spec.contract("Awards"), EXECUTED_TOPIC, topics=3, words=5):
+        yield execution_in(spec.id, topics, data)
+
+
+def execution_in(chain: ChainId, topics: tuple[bytes, ...], data: bytes) -> Execution:
+    """Read the indexed arguments and the data of an `Executed` event."""
+    task, account, keeper = topics
+    rank, *amounts = (unsigned(data, index) for index in (0, 2, 3, 4))
+    return Execution(chain, task, account, address(keeper), rank, data[32:64], *amounts)
 
 
 def closed_size(data: bytes) -> int:

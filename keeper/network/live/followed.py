@@ -57,7 +57,8 @@ class FollowedAuction(msgspec.Struct):
     `priced_size` is the awarded size, if the venue lowers the price for a smaller close.
     `failure` is why this keeper's last attempt to execute it failed. `mark_e8` is the price at
     which a liquidation closes; 0 before contract version 7. `own_reasons` explains this keeper's
-    bid, of which it knows more than the record.
+    bid, of which it knows more than the record. With `has_gap`, this node has missed views while
+    it was running, and so perhaps a payment.
     """
 
     id: bytes
@@ -86,6 +87,7 @@ class FollowedAuction(msgspec.Struct):
     priced_size: int = 0
     failure: str = ""
     award_ms: int = 0
+    has_gap: bool = False
     mark_e8: int = 0
     effect: LiquidationEffect | None = None
     own_reasons: dict[bytes, str] = {}
@@ -169,7 +171,9 @@ class LossSettlement:
         due = unsettled(spec, tables[spec.id], self._losses, {auction.account})
         if -due.get(auction.account, 0) >= self._minimum:
             return AuctionStage.EXECUTED
-        return AuctionStage.PAID if known else AuctionStage.SETTLED
+        if known:
+            return AuctionStage.PAID
+        return AuctionStage.UNKNOWN if auction.has_gap else AuctionStage.SETTLED
 
     def _payment(self, auction: FollowedAuction, leaf: bytes) -> LossPayment | None:
         """Return a new transfer, unless the insurance fund pays it."""

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from keeper.chain.port import Log
 from keeper.common.storage.store import Store
-from keeper.contracts.records.awards import EXECUTED_TOPIC
+from keeper.common.units import ChainId
+from keeper.contracts.records.awards import EXECUTED_TOPIC, Execution, execution_in
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.perps import ORDERED_TOPIC, POSITION_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
@@ -39,7 +40,8 @@ _TABLES = (
     "CREATE INDEX auction_keys_number ON auction_keys (number)",
     "CREATE TABLE auction_reach (since_ms INTEGER NOT NULL)",
     """CREATE TABLE transactions_seen (number INTEGER PRIMARY KEY, hash BLOB NOT NULL,
-        subject BLOB NOT NULL, block INTEGER NOT NULL, is_account INTEGER NOT NULL)""",
+        subject BLOB NOT NULL, block INTEGER NOT NULL, is_account INTEGER NOT NULL,
+        execution BLOB)""",
     "CREATE INDEX transactions_seen_hash ON transactions_seen (hash)",
     "CREATE INDEX transactions_seen_subject ON transactions_seen (subject)",
 )
@@ -62,17 +64,20 @@ class AuctionHistory:
     def add_logs(self, logs: Sequence[Log]) -> None:
         """Keep the transactions of final logs that concern an account, an award or a decision."""
         rows = {
-            (log.transaction, log.topics[1], log.block.number, log.topics[0] in _ACCOUNT_TOPICS): 0
+            (log.transaction, log.topics[1], log.block.number, log.topics[0] in _ACCOUNT_TOPICS): (
+                b"".join((*log.topics[2:], log.data)) if log.topics[0] == EXECUTED_TOPIC else None
+            )
             for log in logs
             if log.topics[1:]
             and log.topics[0] in (EXECUTED_TOPIC, LEAF_USED_TOPIC, *_ACCOUNT_TOPICS)
         }
         if not rows:
             return
+        kept = sorted(rows, key=lambda row: (row[3], -row[2]))[:MAX_NEW_TRANSACTIONS]
         with self._store.cached() as write:
             write.executemany(
-                "INSERT INTO transactions_seen VALUES (NULL, ?, ?, ?, ?)",
-                sorted(rows, key=lambda row: (row[3], -row[2]))[:MAX_NEW_TRANSACTIONS],
+                "INSERT INTO transactions_seen VALUES (NULL, ?, ?, ?, ?, ?)",
+                [(*row, rows[row]) for row in kept],
             )
             write.execute(
                 "DELETE FROM transactions_seen"
@@ -84,6 +89,13 @@ class AuctionHistory:
         """Return the transaction and the block that executed an award or a decision's leaf."""
         query = "SELECT hash, block FROM transactions_seen WHERE subject = ? ORDER BY number DESC"
         return next(iter(self._store.read(f"{query} LIMIT 1", (subject,))), (None, None))
+
+    def execution_of(self, chain: ChainId, task: bytes) -> Execution | None:
+        """Return a task's final execution, which a chain's table keeps for one view only."""
+        query = "SELECT execution FROM transactions_seen WHERE subject = ? AND execution NOT NULL"
+        for (raw,) in self._store.read(query, (task,)):
+            return execution_in(chain, (task, raw[:32], raw[32:64]), raw[64:])
+        return None
 
     def accounts_in(self, transaction: bytes, limit: int) -> list[bytes]:
         """Return the accounts whose balances, orders or positions a transaction has changed."""

@@ -80,6 +80,7 @@ class LivePage:
         self._scoreboard.on_view = AuctionOutcomes(
             parts.keys.address, history, event_log, parts.recorder.own_rounds, self._block_time
         ).on_view
+        self._scoreboard.stored_execution = history.execution_of
         self._explorer = Explorer(
             parts.network,
             history,

@@ -132,6 +132,8 @@ class LiveScoreboard:
             lambda *_: None
         )
         """Receives each view's time, its new auctions, and all whose stage has changed."""
+        self.stored_execution: Callable[[ChainId, bytes], Execution | None] = lambda *_: None
+        """Finds an execution that a table has dropped during a gap in this node's views."""
         self._changed: dict[bytes, FollowedAuction] = {}
         self._indebted: set[bytes] = set()
         """The accounts whose bad debt a liquidation of the present view has taken."""
@@ -197,7 +199,8 @@ class LiveScoreboard:
         awards = award_state.decode(snapshot.state.rules["award"])
         if state.since_view is None:
             state.since_view, self.revision = view, revision + 1
-        if state.header not in (b"", snapshot.header.previous):
+        has_gap = state.header not in (b"", snapshot.header.previous)
+        if has_gap:
             state.missed_views += view - state.view - 1
             self.revision += 1
         state.view, state.header, self._indebted = view, snapshot.header.hash(), set()
@@ -207,6 +210,8 @@ class LiveScoreboard:
         for auction in new.values():
             self._add(auction, marks.get(auction.id, 0), tables)
             self._add_own_duty(auction, awards)
+        for one in state.auctions if has_gap else ():
+            one.has_gap |= one.is_running
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
         for ended in end_duties(state.own_duties, awards.standby, self._me):
@@ -303,7 +308,9 @@ class LiveScoreboard:
                 auction.seen_block = blocks.get(auction.chain, 0)
                 auction.priced_size = task.size if task.seen_size else 0
             else:
-                execution = executions_on(ChainId(auction.chain)).get(auction.id)
+                chain = ChainId(auction.chain)
+                execution = executions_on(chain).get(auction.id)
+                execution = execution or self.stored_execution(chain, auction.id)
                 self._advance(auction, self._end_award(auction, execution, snapshot, tables))
                 if auction.stage is not AuctionStage.UNKNOWN:
                     self._income.confirm(IncomeKind.LIQUIDATIONS, auction.id, auction.executor)

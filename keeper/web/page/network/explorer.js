@@ -93,7 +93,7 @@ function auctionCard(auction, id, isAlone) {
       {},
       explore(auction.id, `${KINDS[kind]} ${auction.id.slice(2, 14)}`),
       html("small", {}, `${dated(done?.at_ms ?? auction.at_ms)} · ${auction.chain}`),
-      html("small", {}, STAGES[auction.stage]),
+      html("small", {}, STAGES[done && auction.stage === "unknown" ? "executed" : auction.stage]),
     ),
     html(
       "dl",

@@ -1,6 +1,17 @@
 // Draws which collateral secures what: each chain's vault, the one account, and each chain's venue.
 import { $, health, html, redraw, svg, usd, usdDown, write } from "../common.js";
-import { chainName, chainTag, colour, level, profit, result, side, span, title, units } from "./format.js";
+import {
+  chainName,
+  chainTag,
+  colour,
+  level,
+  profit,
+  result,
+  side,
+  span,
+  title,
+  units,
+} from "./format.js";
 
 const VAULT_EVENTS = ["deposit", "withdrawal"];
 const list = (rows) =>

@@ -1,6 +1,17 @@
 // Shows the positions, the history and the pools.
 import { $, html, keep, percent, redraw, usd, write } from "../common.js";
-import { TRIGGERS, chainTag, date, price, profit, result, side, title, units, watcher } from "./format.js";
+import {
+  TRIGGERS,
+  chainTag,
+  date,
+  price,
+  profit,
+  result,
+  side,
+  title,
+  units,
+  watcher,
+} from "./format.js";
 import { command } from "./session.js";
 import { openForm } from "./ticket.js";
 

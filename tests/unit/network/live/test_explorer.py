@@ -151,6 +151,19 @@ async def test_old_auctions_come_in_pages_and_the_reach_follows_those_that_are_d
     assert AuctionHistory(page.store).since_ms == first["since_ms"] == dropped["at_ms"] + 1
 
 
+async def test_a_liquidation_in_missed_views_is_found_and_its_unseen_payment_is_not_denied(page):
+    env, award = page.env, page.award(1_850, RIVAL)
+    env.execute(award, RIVAL)
+    for _ in range(6):
+        for transfer in (one for one in env.view().decisions if one.kind == "Transfer"):
+            env.bring(transfer)
+    env.chains[B].table = env.chains[B].table.prune(env.chains[B].number)
+    page.view()
+    (auction,) = (await search(page, WALLET))["auctions"]
+    assert (auction["stage"], auction["executor"]) == ("unknown", "0x" + RIVAL.hex())
+    assert auction["liquidation"]["size"] != "0"
+
+
 async def test_missed_views_are_named(page):
     page.env.view()
     page.env.view()
