@@ -6,6 +6,7 @@ from typing import Any
 
 import trio
 
+from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts.records.perps import FEED_RETIRED_S, POSITION_TOPIC
 from keeper.network.deploy.contract_calls import creation, transaction, view
@@ -90,7 +91,7 @@ async def retired_feed(net: WindDownNetwork, lent_usd: int) -> dict[str, Any]:
 
 
 async def _wind_down_first(net: TwoFeedNetwork, retired_at: int) -> None:
-    """Close the short in the first block after a time."""
+    """Close the short in the first block after a time, unless the members are faster."""
     rpc = net.anvils[VENUE].rpc
     venue = net.cluster.spec.chain(VENUE).contract("Perps")
     while True:
@@ -99,4 +100,8 @@ async def _wind_down_first(net: TwoFeedNetwork, retired_at: int) -> None:
             break
         await trio.sleep(0.5)
     call = transaction("Perps", venue, "wind_down", net.account_of(SHORT), MARKET)
-    await net.wallets[VENUE].send(replace(call, gas=500_000))  # an estimate would still revert
+    try:
+        await net.wallets[VENUE].send(replace(call, gas=500_000))  # an estimate would still revert
+    except LocalError as error:
+        if "no position" not in str(error):
+            raise
