@@ -256,8 +256,9 @@ async def old_backups(net: WindDownNetwork, lent_usd: int) -> Results:
     await net.lend(SECOND_LENDER, DEPOSIT_USD)
     await net.as_owner(BYSTANDER, f"account withdraw {SMALL_USD} USDC --chain {HUB} --no-wait")
     await net.settle(2)
+    api = f"--api http://127.0.0.1:{net.members[0].http_port}"  # it knows the unsettled losses
     for owner in (WINNER, LENDER):
-        await net.as_owner(owner, f"account withdraw all USDC --chain {HUB} --no-wait")
+        await net.as_owner(owner, f"account withdraw all USDC --chain {HUB} --no-wait {api}")
     await net.settle()
     await net.as_owner(LOSER, "account credit 1000")
     await net.settle()
