@@ -5,6 +5,25 @@
         async with chain_of(anvil_binary, 31501) as anvil: ...
 
 Import `anvil_binary` into the test module (or a conftest) to use it as a fixture.
+
+Anvil differs from a real node:
+
+- With automatic mining, empty blocks can follow a batch of transactions after all its receipts
+  exist.
+- The genesis state root is the empty one, so nothing can be proven at block 0.
+- RPC methods such as `anvil_setBalance` change state without a new header. Mine a block after each,
+  or proofs of that block fail.
+- The `finalized` block is 2 · `--slots-in-an-epoch` blocks below the head. `anvil_reorg` can revert
+  it, and a keeper reports that.
+- Anvil can drop a transaction, or leave it queued forever. Keepers and `BatchSender` send it again.
+- A saved chain (`AnvilSpec.state`) has all blocks and receipts, but only the newest state.
+- Anvil keeps every block and receipt in memory, and a full state for each of the last
+  `AnvilSpec.history` blocks: 128, like a default geth. With `--finality` of 26 blocks or more, the
+  final block has none. A devnet's chains therefore grow for as long as it runs.
+- Anvil's own interval mining keeps 1,500 states, so the process that starts a chain mines it. Use
+  `Anvil.block_s` and `Anvil.is_paused`, not `evm_setIntervalMining`.
+- Anvil has no Multicall3, so the devnet places a stand-in at its address
+  (`keeper/devnet/protocols/multicall.py`).
 """
 
 import os

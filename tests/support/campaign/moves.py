@@ -6,6 +6,20 @@
 One chain makes a block every 12 s and is final after 13 minutes; the other makes four blocks a
 second. Contracts run as bytecode, and decisions come from the real derivation. Each seed enables
 only some kinds of attack, so that one defect does not hide the others.
+
+A simulated Bitcoin chain mines payments up to three hours late. A fifth of all decisions arrives a
+view late, and an order that misses its quote takes the feed's price. These are the attacks:
+
+- `steal`: A thief with the committee's key forges every kind of decision until the key is revoked.
+- `bond`: An outsider posts many small bonds.
+- `flood`: An attacker opens tiny accounts and sends requests from empty ones.
+- `dust`: Every debtor and the insurance fund get one token unit in every view.
+- `liquidate`: An outsider tries liquidation without keepers on every trader.
+- `coins`: Bitcoin payments are in flight when the committee's key changes.
+- `orders`: An order auction's winner delivers or misses its turn, or an outsider fills first.
+- `standby`: Borrowers request a fill, and then repay, cancel or become insolvent. Keepers fill late
+  or never. An outsider fills in part, repeatedly, and without a lock.
+- `halt`: A chain makes no blocks for up to two hours.
 """
 
 from collections.abc import Callable, Collection, Sequence

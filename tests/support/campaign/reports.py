@@ -5,6 +5,11 @@
 | final payments | Each payment and penalty of a view is also decided without any report. |
 | true reports | An agreed fact or an answered request was in a block, if only in a reverted one. |
 | no gain from races | Owners together keep no more than their results and the vanished advances. |
+
+Five owners race requests, loans, triggers, losses and withdrawals at a new network's margins, on
+odd seeds with an allowance. Each round reverts up to about a minute of one chain, and every fifth
+freezes a venue's feed. One of four members reports falsely, and the others lag by up to 40 s. A
+release that reads an unfinalized deposit must violate the first property, and two liars the second.
 """
 
 from collections import Counter

@@ -1,4 +1,11 @@
-"""Judge a running case by truth, safety, recovery, cost, advice, alert, cause and delivery."""
+"""Judge a running case by truth, safety, recovery, cost, advice, alert, cause and delivery.
+
+A storm is compared with the same prices without faults. Only the seconds in which that run has
+handled the incident, and the storm has not, count toward Recovery. Each complete run of `doctor` or
+`network verify` that reports the fault has its own allowance of calls. A command cannot recognize a
+falsely empty list, or a reorg after its receipt, so these cases need only end well when it is
+repeated, with a new allowance.
+"""
 
 import math
 from collections.abc import Sequence

@@ -4,6 +4,10 @@ A *group* is a set of cases of which the gate must run one, such as those that s
 with a class of fault. It has the same name in every story that has such cases. A case belongs to
 several groups, so the gate needs fewer cases than there are groups. A *family* is the stories of
 one module, and of the modules that only vary them.
+
+A node's reads mostly fail for a minute, because it repeats them. Events such as a kill or a reorg
+strike commands anywhere, and nodes only at writes, the start and the incident. A refusal judges
+only the story's job, and leaves out requests to peers.
 """
 
 import random

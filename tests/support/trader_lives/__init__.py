@@ -10,4 +10,12 @@
     life.py, untidy.py      the actions that a seed chooses
 
 Call `tests.support.faults.clock.install` before importing them.
+
+A trader's life uses the page's forms against one whole member, at 13 to 19 minutes to finality. Its
+seed chooses USDC, WETH or bitcoin, $100 to $2 million, a contract version from 4 on, whether the
+member reads exchanges, each chain's feed, and fourteen actions. The owner trades, hedges, sets
+stops, lends, withdraws and waits for weeks, through a fall, a sleeping laptop, and absent or lying
+keepers. `untidy.py` adds overlapping orders in two markets, a flow, a frozen or retired feed, and a
+touched level. The open page is compared with the member throughout, and the life ends in cash. Both
+keepers' URLs lead to that member, which is stopped during long waits.
 """
