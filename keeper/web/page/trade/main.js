@@ -75,7 +75,7 @@ function noteSilence() {
 }
 
 function showFreshness() {
-  const { account, history, pools } = state?.sections ?? {};
+  const { history, pools } = state?.sections ?? {};
   const [status, label] = liveness();
   const isStale = status === "stale";
   document.body.dataset.state = status;
