@@ -30,7 +30,7 @@ NOT_ADVISED = {
     r"policy signal: policies.data.parsing.day_first": "The command replaces that message.",
     r"devnet up: keeper.trader": "A scenario gives its own clients their arguments.",
     r"(devnet \w+|init): keeper.settings.config.load": "It loads a home that Flowkeeper created.",
-    r"guard rehearse: keeper.guard.setup.(page|requests|text)": "It signs without showing a page.",
+    r"guard rehearse: keeper.guard.setup.(signing.(page|requests)|text)": "It shows no page.",
     r"network approve lift: .*Governor.send": "A member sends its own vote.",
     r"guard remove: .* --signature": "It asks only for transactions.",
     r"trade (account triggers|intent open): .*confirm_and_run": "It asks for no confirmation.",
