@@ -24,7 +24,7 @@ _GENERATED = ".cache/", ".git/", ".venv/"
 _FOREIGN_PROGRAMS = re.compile(r"anvil|cargo|chrom|geth|git$|go$|ldconfig|litecoind|node$|np[mx]$")
 """They start no Python code of the project. `inputs.ALWAYS` has the sources that they read."""
 _ISOLATING_FLAG = re.compile(r"-[BEIPbsu]*S")
-_IMPORTS = re.compile(r"(?m)^\s*(?:from|import) .*(?:\([^)]*\))?")
+_IMPORTS = re.compile(r"(?m)^\s*(?:from|import) (?:[^(\n]*\([^)]*\))?.*")
 
 
 class Tracer:

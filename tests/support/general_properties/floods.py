@@ -261,7 +261,7 @@ def _logs_of(table: Table) -> list[IndexedLog]:
 
 def _save(index: IndexStore, number: int, logs: Iterable[IndexedLog]) -> None:
     ref = BlockRef(A, BlockNumber(number), bytes(32))
-    rows = (Log(ref, at, b"", log.address, log.topics, log.data) for at, log in enumerate(logs))
+    rows = [Log(ref, at, b"", log.address, log.topics, log.data) for at, log in enumerate(logs)]
     index.add(number, rows)
 
 
