@@ -76,6 +76,7 @@ class MarginWithdrawal:
         self._connection = Connection(
             spec, settings.endpoints, owner, wallet, 0, say, OVERDUE_S, skipped=others
         )
+        self._connection.endpoint_setting = "`rpc` under [chains.{chain}] in keeper.toml"
         self._chain = spec.chain(claim.chain)
         self._token = self._connection.token(self._chain, hex_of(claim.token.address))
         self._home, self._claim, self._recipient, self._say = settings.home, claim, recipient, say

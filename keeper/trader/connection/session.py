@@ -113,6 +113,7 @@ class Connection(NetworkReader):
         signer: the owner's key.
         pending: the transactions that `signer` has sent and that were not seen mined.
         state_dir: the folder that the owner's commands on this computer share.
+        endpoint_setting: what gives a chain an endpoint, for the remedy of an error.
     """
 
     wallet: Wallet | None
@@ -122,6 +123,7 @@ class Connection(NetworkReader):
     signer: Signer | None = None
     pending: PendingTransactions | None = None
     state_dir: Path | None = None
+    endpoint_setting: str = "--rpc {chain}=URL"
     _session: BlockingSession | None = None
 
     @property
@@ -136,6 +138,7 @@ class Connection(NetworkReader):
             ConfigError: the chain has no endpoint.
             UnreachableError: no endpoint answered.
         """
+        setting = self.endpoint_setting.format(chain=chain)
 
         async def attempt(session: Session) -> T:
             client = session.chain(chain)
@@ -148,11 +151,11 @@ class Connection(NetworkReader):
                 raise UnreachableError(
                     f"no endpoint answered: {'; '.join(dict.fromkeys([*causes, str(fault)]))}",
                     where=f"chain {chain}",
-                    remedy=f"give another endpoint with --rpc {chain}=URL",
+                    remedy=f"give another endpoint with {setting}",
                 ) from fault
 
         if not self.endpoints.get(chain):
-            raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
+            raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add {setting}")
         self._session = self._session or BlockingSession(self.endpoints)
         return self._session.run(attempt)
 
