@@ -30,7 +30,7 @@ STEP_S = 20
 """The time that each price lasts: enough for an auction and its execution."""
 COUNTED_S = 60
 MAX_REQUESTS = 0.15 * 14.1
-"""Release 0.7.0 made 14.1 requests a second."""
+"""A tab of 0.7.0 made 14.1 requests a second in another story; in this one, 10.1 under load."""
 ACCOUNT_AGE = """
 const token = localStorage.getItem("flowkeeper-trade-token");
 const state = fetch(`state?token=${token}`).then((answer) => answer.json());
