@@ -15,9 +15,10 @@ from keeper.cli.common.keeper_api import ask_if_running, dashboard_url
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import PERCENT, Api
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
+from keeper.common.amounts import approx_dollars
 from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, duration
+from keeper.common.formatting import duration
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.margin.store import MarginStore
@@ -175,7 +176,7 @@ def _print_carry(result: Portfolio, settings: config.Config | None) -> None:
             ("account", "position", "earns a year", "accrued"), rows, "Funding and interest"
         )
         carries = (
-            f"{name} {'unknown' if carry is None else view.signed_dollars(carry)}"
+            f"{name} {'unknown' if carry is None else approx_dollars(carry, plus='+')}"
             for name, carry in view.carry_by_underlying(result.accounts).items()
         )
         lines.append(f"net carry a year: {', '.join(carries)}")
@@ -194,7 +195,9 @@ def _plot(samples: Sequence[tuple[int, int]]) -> str:
     values = [value for _, value in view.thinned(samples, PLOT_WIDTH)]
     low, high = min(values), max(values)
     bars = "".join("▁▂▃▄▅▆▇█"[7 * (value - low) // max(high - low, 1)] for value in values)
-    low_text, high_text, last = map(view.signed_dollars, (low, high, samples[-1][1]))
+    low_text, high_text, last = (
+        approx_dollars(one, plus="+") for one in (low, high, samples[-1][1])
+    )
     span = duration(samples[-1][0] - samples[0][0])
     return f"{bars} {low_text} to {high_text} a year over {span}, and last {last}"
 

@@ -8,7 +8,8 @@ cross-chain orders. A guarded account's "says" explains the guard's decision.
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from keeper.common.formatting import chain_name, count, sentence, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import chain_name, count, sentence
 from keeper.guard.protection_state import ProtectionState
 from keeper.liquidator.dashboard import venue_summary
 from keeper.settings.config import policy_modes_text

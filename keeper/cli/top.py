@@ -15,8 +15,9 @@ from rich.text import Text
 
 from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.output import JsonFlag, console, print_json, print_out
+from keeper.common.amounts import truncated_dollars
 from keeper.common.errors import UnreachableError
-from keeper.common.formatting import health, truncated_dollars
+from keeper.common.formatting import health
 from keeper.settings import config
 from keeper.settings.config import Config
 

@@ -4,9 +4,12 @@ import re
 from decimal import Decimal
 
 from keeper.common.errors import ConfigError
+from keeper.common.units import PRICE_DECIMALS, USD, ceil_div
 
 _AMOUNT = re.compile(r"([0-9]{1,30}|[1-9][0-9]{0,2}(?:,[0-9]{3}){1,9})?(?:\.([0-9]{0,80}))?")
 DOLLAR_TOKENS = frozenset({"USDC", "USDT", "DAI"})
+
+_CENT = USD // 100
 
 
 def without_dollar_sign(text: str, asset: str = "USDC") -> str:
@@ -55,12 +58,6 @@ def format_units(units: int, decimals: int) -> str:
     return f"-{digits}" if units < 0 else digits
 
 
-def dollars(micro_usd: int) -> str:
-    """Return µUSD as dollars and cents, with a fraction of a cent rounded away from zero."""
-    whole, cents = divmod((abs(micro_usd) + 9_999) // 10_000, 100)
-    return f"{'-' if micro_usd < 0 else ''}${whole:,}.{cents:02}"
-
-
 _WITH_THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
 """A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
 
@@ -73,3 +70,33 @@ def parse_number(text: str) -> Decimal | None:
         return number if number.copy_abs() < 2**256 else None
     except ArithmeticError:
         return None
+
+
+def _cents_text(cents: int, *, is_negative: bool) -> str:
+    return f"{'-' if is_negative else ''}${cents // 100:,}.{cents % 100:02}"
+
+
+def dollars(uusd: int) -> str:
+    """Return a cost or a debt as dollars and cents, rounded away from zero: $1,234.57."""
+    return _cents_text(ceil_div(abs(uusd), _CENT), is_negative=uusd < 0)
+
+
+def dollars_down(uusd: int) -> str:
+    """Return what an account has or is offered as dollars and cents, rounded down."""
+    return dollars(uusd - uusd % _CENT)
+
+
+def truncated_dollars(uusd: int) -> str:
+    """Return a keeper's result as dollars and cents, rounded toward zero: -$0.92."""
+    return _cents_text(abs(uusd) // _CENT, is_negative=uusd < 0)
+
+
+def approx_dollars(uusd: float, *, plus: str = "") -> str:
+    """Return an estimate, with cents only below $100. `plus` is the sign of a positive one."""
+    usd = abs(uusd) / USD
+    return f"{'-' if uusd < 0 else plus}${usd:,.{2 if usd < 100 else 0}f}"
+
+
+def price_dollars(price_e8: int) -> str:
+    """Return a price with seven significant digits: $2,125.931, $0.9998."""
+    return f"${price_e8 / 10**PRICE_DECIMALS:,.7g}"

@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime
 
-from keeper.common.units import NO_DEBT, PPM, USD
+from keeper.common.units import NO_DEBT, PPM
 
 MAX_HEALTH = 10 * PPM
 """Higher health factors are shown as "> 10"."""
@@ -21,12 +21,6 @@ def utc_time(at: int) -> str:
 def keeper_name(address: bytes) -> str:
     """Return a keeper's name. Unlike its index in the committee, it is the same in every epoch."""
     return f"Keeper {short(address)}"
-
-
-def truncated_dollars(uusd: int) -> str:
-    """Return µUSD as dollars and cents, truncated toward zero: $1,234.56, −$0.92."""
-    cents = abs(uusd) // 10_000
-    return f"{'−' if uusd < 0 else ''}${cents // 100:,}.{cents % 100:02d}"
 
 
 def rate_text(ppm: int) -> str:
@@ -97,11 +91,6 @@ def sentence(clause: str) -> str:
 def ratio(ppm: int) -> str:
     """Format a health factor."""
     return "without debt" if ppm >= NO_DEBT else f"{ppm / PPM:.3f}"
-
-
-def approx_dollars(amount: int) -> str:
-    """Format µUSD, with cents only below $100."""
-    return f"${amount / USD:,.2f}" if abs(amount) < 100 * USD else f"${amount / USD:,.0f}"
 
 
 def percent(ppm: int) -> str:

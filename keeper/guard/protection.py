@@ -8,8 +8,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Remedy, SeenSize
-from keeper.common.formatting import approx_dollars, duration, percent, ratio
+from keeper.common.formatting import duration, percent, ratio
 from keeper.common.units import NO_DEBT, PPM, USD
 from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_of
 from keeper.guard.margin.state import MarginState

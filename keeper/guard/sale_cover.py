@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import PPM
 from keeper.guard.port import AccountState, FundingSource
 from keeper.guard.rescue import RescueMethod

@@ -10,7 +10,7 @@ from contextlib import closing
 import trio
 
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import READ_S

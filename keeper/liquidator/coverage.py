@@ -9,7 +9,7 @@ has left out events. The blocks since the last consistent comparison are then sc
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from keeper.common.formatting import truncated_dollars
+from keeper.common.amounts import truncated_dollars
 from keeper.common.schedule import Backoff
 from keeper.common.storage.store import Store
 from keeper.common.units import PPM

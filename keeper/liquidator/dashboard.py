@@ -9,7 +9,8 @@ timing with the liquidations that happened on the chain, and gives each a `Verdi
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from keeper.common.formatting import count, duration, sentence, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import count, duration, sentence
 from keeper.common.json_object import Json
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS, Verdict, monthly, timed_uusd
 from keeper.node.dashboard.objects import StateRow

@@ -2,6 +2,7 @@
 
 import re
 
+from keeper.common.amounts import price_dollars
 from keeper.common.units import PRICE_DECIMALS, symbol_text
 from keeper.settings.parameters.margin import MarginParameters
 
@@ -62,5 +63,5 @@ def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: 
     if other_base or underlying.get(quote, DOLLAR) != DOLLAR:
         return f"the feed of {name} describes itself as {description[:40]!r}"
     if expected == DOLLAR and price_e8 and price_e8 not in DOLLAR_RANGE_E8:
-        return f"the feed of the dollar token {name} reports ${price_e8 / 10**PRICE_DECIMALS:,.6g}"
+        return f"the feed of the dollar token {name} reports {price_dollars(price_e8)}"
     return ""

@@ -8,14 +8,8 @@ In a section, `say` is the summary sentence and `standing` the label of a row's 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from keeper.common.formatting import (
-    chain_name,
-    count,
-    keeper_name,
-    sentence,
-    title,
-    truncated_dollars,
-)
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import chain_name, count, keeper_name, sentence, title
 from keeper.common.units import ChainId
 from keeper.liquidator.dashboard import bids_summary, venue_rows
 from keeper.liquidator.services import NOT_SENT

@@ -21,9 +21,10 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Fees
 from keeper.common.abi import balance_of, calldata, decode_output
+from keeper.common.amounts import approx_dollars
 from keeper.common.chains.facts import FACTS, crash_fee
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.formatting import approx_dollars, round_up
+from keeper.common.formatting import round_up
 from keeper.common.hex_input import read_address
 from keeper.common.storage.store import Store
 from keeper.common.text import printable

@@ -6,14 +6,14 @@ The page and the commands print these sentences as they are.
 from collections.abc import Sequence
 from contextlib import suppress
 
-from keeper.common.amounts import dollars, format_units
+from keeper.common.amounts import dollars, dollars_down, format_units
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import utc_time
 from keeper.common.units import PPM, ceil_div, symbol_text
 from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import Token
 from keeper.trader.account.discount import paying_value
-from keeper.trader.account.figure_text import dollars_down, health_text, offer_text
+from keeper.trader.account.figure_text import health_text, offer_text
 from keeper.trader.account.state import MarginAccountState
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.session import Connection

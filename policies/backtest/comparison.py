@@ -6,6 +6,7 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import Any
 
+from keeper.common.amounts import approx_dollars
 from policies.backtest import report
 from policies.backtest.charts import Chart, Trace, html_of
 from policies.backtest.verdict import (
@@ -16,7 +17,6 @@ from policies.backtest.verdict import (
     PairedDifference,
     PolicyVerdict,
     World,
-    dollars,
 )
 from policies.data import export
 from policies.data.export import Columns
@@ -140,14 +140,18 @@ def _named(world: World) -> str:
 def _policy_row(one: Outcomes) -> tuple[str, ...]:
     if one.faults:
         return one.policy, f"failed in {len(one.faults)}", "", "", ""
-    return one.policy, *(dollars(figure(one.profits)) for figure in (fmean, median, min, max))
+    return one.policy, *(
+        approx_dollars(figure(one.profits)) for figure in (fmean, median, min, max)
+    )
 
 
 def _difference_row(one: PairedDifference) -> tuple[str, ...]:
     return (
         f"{one.ahead} less {one.behind}",
-        dollars(one.mean),
-        " to ".join(map(dollars, one.interval)) if one.interval else f"needs {MIN_WORLDS} worlds",
+        approx_dollars(one.mean),
+        " to ".join(map(approx_dollars, one.interval))
+        if one.interval
+        else f"needs {MIN_WORLDS} worlds",
         f"{sum(gain > 0 for gain in one.by_world)}, {sum(gain < 0 for gain in one.by_world)}",
-        f"{dollars(one.worst)} in {one.worst_world.seed}",
+        f"{approx_dollars(one.worst)} in {one.worst_world.seed}",
     )

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from keeper.common.amounts import truncated_dollars
 from keeper.common.formatting import count
 from policies.api import Kind
 from policies.backtest.bonds import AuctionedBid
@@ -35,9 +36,8 @@ PLOTS = (
 
 
 def format_usd(uusd: int) -> str:
-    """Return µUSD as dollars."""
-    sign = "-" if uusd < 0 else ""
-    return f"{sign}{abs(uusd) // UUSD_PER_USD:,}.{abs(uusd) % UUSD_PER_USD // 10_000:02d}"
+    """Return µUSD as a table's cell, without the dollar sign."""
+    return truncated_dollars(uusd).replace("$", "")
 
 
 def format_percent(ppm: int) -> str:

@@ -17,6 +17,7 @@ from itertools import combinations
 from statistics import fmean, stdev
 from typing import Any
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.formatting import count
 
 CONFIDENCE_PERCENT = 95
@@ -110,12 +111,6 @@ def interval_of(values: Sequence[int], comparisons: int = 1) -> tuple[int, int] 
     error = deviation / math.sqrt(size)
     below, above = max(quantile, corrected(quantile)), max(quantile, -corrected(-quantile))
     return math.floor(mean - below * error), math.ceil(mean + above * error)
-
-
-def dollars(uusd: float) -> str:
-    """Return µUSD as whole dollars, or with cents below 100."""
-    usd = abs(uusd) / UUSD_PER_USD
-    return f"{'-' if uusd < 0 else ''}${usd:,.{0 if usd >= 100 or not uusd else 2}f}"
 
 
 def _listed(names: Sequence[str], conjunction: str) -> str:
@@ -222,11 +217,11 @@ class PolicyVerdict:
         beaten = _listed([lead.behind for lead in self.leads if lead.is_clear], "and")
         if self.winner is not None:
             assert nearest.interval is not None
-            low, high = map(dollars, nearest.interval)
+            low, high = map(approx_dollars, nearest.interval)
             other = f" than {nearest.behind}" if len(self.leads) > 1 else ""
             return (
-                f"{first} is better than {beaten}: it earns {dollars(nearest.mean)} more per world"
-                f"{other} ({CONFIDENCE_PERCENT} % interval: {low} to {high})"
+                f"{first} is better than {beaten}: it earns {approx_dollars(nearest.mean)} more"
+                f" per world{other} ({CONFIDENCE_PERCENT} % interval: {low} to {high})"
             )
         undecided = [lead for lead in self.leads if not lead.is_clear]
         others = _listed([lead.behind for lead in undecided], "or")

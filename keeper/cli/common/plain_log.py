@@ -6,7 +6,8 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
-from keeper.common.formatting import sentence, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import sentence
 from keeper.common.text import printable
 from keeper.node.income.sentences import income_text
 from policies.records.losses import Loss, loss_text

@@ -31,7 +31,8 @@ from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.order import order
 from keeper.cli.guard.rehearse import rehearse
 from keeper.cli.guard.remove import remove
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import symbol_text
 from keeper.guard.orders.model import Source
 from keeper.guard.rescue import AUTO, GuardedAccount

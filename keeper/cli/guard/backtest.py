@@ -28,8 +28,9 @@ from keeper.cli.policy.options import (
     read_options_of,
     user_errors,
 )
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.formatting import ratio
 from keeper.common.units import PPM
 from keeper.guard.loans.backtest import (
     BLOCK_S,

@@ -18,8 +18,9 @@ from keeper.cli.common.output import (
     print_rows,
 )
 from keeper.cli.guard.groups import GroupName
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, duration
+from keeper.common.formatting import duration
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.margin.closing import default_limit, estimate

@@ -13,10 +13,10 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
-from keeper.common.amounts import may_have_decimal_comma, parse_number
+from keeper.common.amounts import approx_dollars, may_have_decimal_comma, parse_number
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, percent
+from keeper.common.formatting import percent
 from keeper.guard.portfolio.view import micro
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.options import parse_millionths

@@ -20,8 +20,9 @@ from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.cli.guard import report
 from keeper.cli.guard.add import parse_choices
 from keeper.cli.guard.options import Address, OneVenue
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, duration
+from keeper.common.formatting import duration
 from keeper.common.hex_input import parse_address_option
 from keeper.guard.planner import covered_fall
 from keeper.guard.rescue import RescueMethod

@@ -12,8 +12,9 @@ from eth_utils.address import to_checksum_address
 
 from keeper.cli.common.keeper_api import ask_if_running, is_running
 from keeper.cli.common.output import print_json, print_rows
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Remedy
-from keeper.common.formatting import approx_dollars, duration, percent, ratio
+from keeper.common.formatting import duration, percent, ratio
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, USD
 from keeper.guard.dashboard.alerts import remedy_of

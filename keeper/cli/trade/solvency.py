@@ -35,6 +35,7 @@ from keeper.cli.common.output import (
     print_out,
     print_rows,
 )
+from keeper.common.amounts import dollars_down
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
@@ -49,7 +50,7 @@ from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings import config
 from keeper.settings import network as descriptor
-from keeper.trader.account.figure_text import dollars_down, health_text
+from keeper.trader.account.figure_text import health_text
 
 app = typer.Typer(
     no_args_is_help=True,

@@ -12,8 +12,9 @@ from keeper.cli.common.keeper_api import start_remedy
 from keeper.cli.common.options import amount_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.venue.borrowers import spec_of
+from keeper.common.amounts import truncated_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import sentence, short, truncated_dollars
+from keeper.common.formatting import sentence, short
 from keeper.common.storage.store import Store
 from keeper.liquidator.coverage import stored_coverage
 from keeper.liquidator.dashboard import coverage_text, scoreboard_text

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
+from keeper.common.amounts import truncated_dollars
 from keeper.common.chains.facts import GWEI
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import chain_name, gas, truncated_dollars
+from keeper.common.formatting import chain_name, gas
 from keeper.common.storage.store import Store
 from keeper.settings import config
 

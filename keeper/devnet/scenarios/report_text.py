@@ -10,7 +10,8 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from keeper.common.formatting import count, native_amount, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import count, native_amount
 from keeper.common.units import PPM
 
 Format = Callable[[Any], str]

@@ -6,7 +6,7 @@ transfer therefore first fills what the cross account lacks, by the guard's rule
 
 from decimal import Decimal
 
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import TOP_UP_STEP, distance_at
 from keeper.guard.portfolio.view import micro

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import count, duration, percent, short
 from keeper.common.json_object import Json
@@ -28,7 +29,7 @@ def carry_conditions(guard: Guard) -> Iterator[Condition]:
     for group in (status.group for status in guard.hedging.statuses):
         sample = guard.carry.samples.get(group.id)
         if sample and 0 < group.carry_alert_s <= sample.negative_s:
-            yearly = view.signed_dollars(sample.history[-1][1])
+            yearly = approx_dollars(sample.history[-1][1], plus="+")
             lasted = duration(sample.negative_s)
             cause = f"its carry is {yearly} a year, and has been negative for {lasted}"
             close = Remedy("To see what closing it costs:", f"keeper guard close {group.id.hex()}")
@@ -53,7 +54,7 @@ def _carry_rows(guard: Guard) -> tuple[list[Json[FundingRow]], list[Json[CarryPl
             ).json()
             for at, (name, holding) in enumerate(sample.holdings)
         ]
-        yearly = "unknown" if sample.yearly is None else view.signed_dollars(sample.yearly)
+        yearly = "unknown" if sample.yearly is None else approx_dollars(sample.yearly, plus="+")
         span = duration(sample.at_s - sample.history[0][0] if sample.history else 0)
         plots.append(
             CarryPlot(

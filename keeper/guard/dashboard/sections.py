@@ -8,11 +8,11 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from keeper.common.amounts import approx_dollars, truncated_dollars
 from keeper.common.condition import Condition, Remedy, Reporter, bad, check, graded, ok, unknown
 from keeper.common.formatting import (
     CHAINS,
     MAX_HEALTH,
-    approx_dollars,
     chain_name,
     count,
     gas,
@@ -21,7 +21,6 @@ from keeper.common.formatting import (
     sentence,
     short,
     title,
-    truncated_dollars,
     utc_time,
 )
 from keeper.common.json_object import Json

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 import msgspec
 
 from keeper.chain.port import Chain
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import RemoteFault, StoreBlockedError
-from keeper.common.formatting import approx_dollars
 from keeper.common.schedule import Schedule
 from keeper.common.storage.store import Store
 from keeper.common.timing.clock import Clock

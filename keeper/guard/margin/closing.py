@@ -12,7 +12,7 @@ order. The rest of the cost limit, spread over the legs, is the slippage that an
 from collections.abc import Sequence
 from decimal import Decimal
 
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.margin.causes import is_order_for
 from keeper.guard.margin.group_status import HedgeInputs

@@ -11,8 +11,8 @@ therefore also reports the net size that it sees, which is the true one if those
 from dataclasses import replace
 from decimal import Decimal
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Remedy, SeenSize
-from keeper.common.formatting import approx_dollars
 from keeper.guard.margin.causes import Causes
 from keeper.guard.margin.group_status import GroupStatus
 from keeper.guard.portfolio.view import micro, size_text

@@ -8,7 +8,8 @@ from itertools import permutations
 import msgspec
 from msgspec import structs
 
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import NO_DEBT, PPM
 from keeper.guard.margin.rule import GROWTH_BANDS, MIN_ORDER
 from keeper.guard.margin.state import SELL, margin_account_of

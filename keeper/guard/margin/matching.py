@@ -18,7 +18,7 @@ from itertools import product
 
 from msgspec import structs
 
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.units import PPM
 from keeper.guard.history import due_s
 from keeper.guard.margin.allowance import allowed_reduction, follow_problem, obstacle_of

@@ -3,7 +3,8 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import USD
 from keeper.guard.budget import DailyBudget
 from keeper.guard.history import DAY_S

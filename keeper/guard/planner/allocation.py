@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import USD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.arrivals import (

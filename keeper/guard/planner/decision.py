@@ -2,7 +2,8 @@
 
 from collections.abc import Mapping
 
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import NO_DEBT, PPM, USD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.model import AccountPlan, Action, PlanInProgress, Shortage, tolerated

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.units import PPM, USD
 from keeper.guard.planner.model import PlanInProgress, PlannedAccount
 from keeper.guard.port import AccountState, FundingSource

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.units import PPM
 from keeper.venues.margin_account import (
     MarginAccount,
@@ -69,15 +69,14 @@ def rate_text(holding: MarginHolding) -> str:
     return "" if rate is None else f"{rate if holding.size > 0 else -rate:+.1%}"
 
 
-def signed_dollars(amount: int) -> str:
-    """Format µUSD with a sign."""
-    return ("-" if amount < 0 else "+") + approx_dollars(abs(amount))
-
-
 def accrued_text(holding: MarginHolding) -> str:
     """Format the funding that a holding has earned, with its period."""
     period = f"in {holding.accrued_days} days" if holding.accrued_days else "since opening"
-    return "" if holding.accrued is None else f"{signed_dollars(micro(holding.accrued))} {period}"
+    return (
+        ""
+        if holding.accrued is None
+        else f"{approx_dollars(micro(holding.accrued), plus='+')} {period}"
+    )
 
 
 def carry_by_underlying(accounts: Sequence[MarginAccount]) -> dict[str, int | None]:

@@ -7,9 +7,10 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from itertools import product
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Remedy
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, chain_name, round_up
+from keeper.common.formatting import chain_name, round_up
 from keeper.common.units import PPM, USD, ChainId
 from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder

@@ -11,8 +11,9 @@ from enum import StrEnum
 
 from msgspec import structs
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars, duration, ratio
+from keeper.common.formatting import duration, ratio
 from keeper.common.units import USD
 from keeper.guard.budget import DailyBudget
 from keeper.guard.discovery.funds import OwnerFunds

@@ -10,9 +10,8 @@ from typing import Any
 from eth_utils.address import to_checksum_address
 from msgspec import structs
 
-from keeper.common.amounts import may_have_decimal_comma, parse_number
+from keeper.common.amounts import approx_dollars, may_have_decimal_comma, parse_number
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import approx_dollars
 from keeper.common.hex_input import parse_address_option
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM

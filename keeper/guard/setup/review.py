@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Remedy
 from keeper.common.errors import FlowkeeperError, UnreachableError
-from keeper.common.formatting import approx_dollars, ratio, short
+from keeper.common.formatting import ratio, short
 from keeper.common.units import PPM, ChainId
 from keeper.guard.discovery.loans import find_loans
 from keeper.guard.orders.typed_data import digest

@@ -10,7 +10,8 @@ from decimal import Decimal
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.quotes import amount_text
-from keeper.common.formatting import approx_dollars, chain_name, ratio, round_up
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import chain_name, ratio, round_up
 from keeper.common.units import USD
 from keeper.guard.discovery.funds import FundsKind, OwnerFunds
 from keeper.guard.orders.condition import stop_price_text

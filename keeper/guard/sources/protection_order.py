@@ -9,8 +9,8 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.chain.sequence import in_sequence
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Condition
-from keeper.common.formatting import approx_dollars
 from keeper.common.units import NO_DEBT, PPM, USD, ceil_div
 from keeper.guard.background import repeat
 from keeper.guard.known_loan import CHANGED

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from keeper.bridges.known import native_symbol
+from keeper.common.amounts import price_dollars
 from keeper.common.chains.facts import FACTS
 from keeper.common.errors import ConfigError
 from keeper.common.storage.files import finite_number, parse_json, parse_toml, read_text
@@ -257,7 +258,7 @@ def describe_bond_value(
     elif plan.native_e8:
         source = "native_usd"
         if feed_e8 := native_price(dataclasses.replace(plan, native_e8=0), timings):
-            source += f"; the plan's feed reports ${feed_e8 / 10**PRICE_DECIMALS:,.6g}"
+            source += f"; the plan's feed reports {price_dollars(feed_e8)}"
     elif native_price(plan, timings):
         source = "the plan's feed"
     else:
@@ -271,7 +272,7 @@ def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
     low, high = sorted((plan.native_e8, feed_e8))
     if plan.set != "main" or not low or 100 * high <= (100 + MAX_DEVIATION_PERCENT) * low:
         return ""
-    stated, fed = (f"${e8 / 10**PRICE_DECIMALS:,.6g}" for e8 in (plan.native_e8, feed_e8))
+    stated, fed = map(price_dollars, (plan.native_e8, feed_e8))
     effect = "small" if plan.native_e8 > feed_e8 else "large"
     return (
         f"native_usd is {stated}, but the plan's feed reports {fed}, so fines and bond locks are"

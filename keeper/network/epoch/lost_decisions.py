@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log
-from keeper.common.amounts import format_units
+from keeper.common.amounts import format_units, truncated_dollars
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import chain_name, count, truncated_dollars
+from keeper.common.formatting import chain_name, count
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import BlockNumber, ChainId, symbol_text

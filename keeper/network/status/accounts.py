@@ -18,14 +18,8 @@ from functools import partial
 import numpy as np
 import numpy.typing as npt
 
-from keeper.common.formatting import (
-    MAX_HEALTH,
-    chain_name,
-    count,
-    short,
-    title,
-    truncated_dollars,
-)
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import MAX_HEALTH, chain_name, count, short, title
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import memoize_by_identity

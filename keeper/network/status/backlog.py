@@ -13,9 +13,10 @@ import trio
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
 from keeper.chain.reads import read
+from keeper.common.amounts import truncated_dollars
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import chain_name, count, truncated_dollars
+from keeper.common.formatting import chain_name, count
 from keeper.common.legs import Leg, LegKind
 from keeper.common.schedule import Schedule, keep_running
 from keeper.common.timing.clock import CLOCK, Clock, Instant

@@ -7,6 +7,7 @@ one trust model).
 from collections.abc import Mapping
 from shlex import quote
 
+from keeper.common.amounts import price_dollars
 from keeper.common.condition import Condition, Remedy, bad, ok
 from keeper.common.formatting import chain_name
 from keeper.margin.breaker import DESCRIPTIONS, Trip, TripRule, feed_of, scope_text
@@ -70,19 +71,17 @@ def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition
         return bad(
             "breaker", subject, f"{feed} has only just stopped disagreeing", step, tolerated=True
         )
-    cause = f"{feed} says {_dollars(answers.pop(chain))}, but "
+    cause = f"{feed} says {price_dollars(answers.pop(chain))}, but "
     if price.in_doubt:
-        others = (f"{_dollars(answer)} on {chain_name(other)}" for other, answer in answers.items())
+        others = (
+            f"{price_dollars(answer)} on {chain_name(other)}" for other, answer in answers.items()
+        )
         cause += f"keepers also read {' and '.join(others)}; liquidations and withdrawals may wait"
     else:
-        cause += f"the agreed price is {_dollars(price.price_e8)}"
+        cause += f"the agreed price is {price_dollars(price.price_e8)}"
     advice = "Compare it with an exchange. If this feed stays wrong, approve its exclusion:"
     command = f"keeper network approve exclusion {quote(name)} --chain {chain}"
     return bad("breaker", subject, cause, Remedy(advice, command), tolerated=not price.in_doubt)
-
-
-def _dollars(price_e8: int) -> str:
-    return f"${price_e8 / 1e8:,.7g}"
 
 
 def _place(scope: str) -> str:

@@ -3,8 +3,9 @@
 import math
 from collections.abc import Callable, Iterator
 
+from keeper.common.amounts import truncated_dollars
 from keeper.common.condition import Condition, Remedy, bad, graded, ok, unknown
-from keeper.common.formatting import chain_name, rate_text, truncated_dollars, utc_time
+from keeper.common.formatting import chain_name, rate_text, utc_time
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.positions import pool_account

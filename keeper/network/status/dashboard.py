@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from keeper.bridges.shipment_store import ShipmentStore
+from keeper.common.amounts import truncated_dollars
 from keeper.common.formatting import (
     chain_name,
     count,
@@ -20,7 +21,6 @@ from keeper.common.formatting import (
     sentence,
     short,
     title,
-    truncated_dollars,
 )
 from keeper.common.json_object import Json
 from keeper.common.timing.clock import CLOCK, Clock

@@ -3,8 +3,9 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
+from keeper.common.amounts import truncated_dollars
 from keeper.common.condition import Condition, Remedy, bad, check, ok
-from keeper.common.formatting import chain_name, count, truncated_dollars
+from keeper.common.formatting import chain_name, count
 from keeper.common.units import ChainId
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.node.monitoring.node_checks import chain_error_text

@@ -8,17 +8,9 @@ from typing import Any
 
 import structlog
 
+from keeper.common.amounts import truncated_dollars
 from keeper.common.condition import Condition, Remedy, bad, check, ok
-from keeper.common.formatting import (
-    chain_name,
-    count,
-    duration,
-    gas,
-    sentence,
-    short,
-    title,
-    truncated_dollars,
-)
+from keeper.common.formatting import chain_name, count, duration, gas, sentence, short, title
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.timing.clock import CLOCK

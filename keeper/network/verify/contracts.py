@@ -16,6 +16,7 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.rpc import Rpc
 from keeper.common.abi import word
+from keeper.common.amounts import price_dollars
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
@@ -132,7 +133,7 @@ async def argument_changes(
         if max(then, now) > MAX_PRICE_RATIO * min(then, now):
             changes.append(
                 f"the funding of {symbol_text(market.symbol)} on chain {chain.id} is scaled for a"
-                f" price of ${then / 1e8:,.6g}, which is far from today's"
+                f" price of {price_dollars(then)}, which is far from today's"
             )
     today = await existing_contracts(client, planned)
     for token, price in zip(today.tokens, today.prices, strict=True):
@@ -144,7 +145,7 @@ async def argument_changes(
         if 100 * high > (MAX_DOLLAR_PRICE_PERCENT if is_dollar else 100 * MAX_PRICE_RATIO) * low:
             changes.append(
                 f"the limits of {symbol_text(token.asset)} on chain {chain.id} assume a price of"
-                f" ${published.prices[token.asset] / 1e8:,.6g}, not ${price / 1e8:,.6g}"
+                f" {price_dollars(published.prices[token.asset])}, not {price_dollars(price)}"
             )
     return changes
 

@@ -6,14 +6,9 @@ millionths of a dollar, `coins` a native token balance, and `pays` the transacti
 
 from collections import Counter
 
+from keeper.common.amounts import truncated_dollars
 from keeper.common.chains.facts import GWEI
-from keeper.common.formatting import (
-    chain_name,
-    gas,
-    native_amount,
-    title,
-    truncated_dollars,
-)
+from keeper.common.formatting import chain_name, gas, native_amount, title
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId
 from keeper.node.dashboard.objects import EarningsRow, EarningsSection, GasFundsRow

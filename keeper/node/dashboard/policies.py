@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any
 
+from keeper.common.amounts import truncated_dollars
 from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
-from keeper.common.formatting import chain_name, count, title, truncated_dollars
+from keeper.common.formatting import chain_name, count, title
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store

@@ -4,7 +4,8 @@
 `realised` are the net profit in µUSD; in the others they are 0.
 """
 
-from keeper.common.formatting import chain_name, title, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import chain_name, title
 from keeper.common.timing.clock import CLOCK
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.income.transactions import book_venue_receipt

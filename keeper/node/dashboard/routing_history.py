@@ -2,7 +2,8 @@
 
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
-from keeper.common.formatting import chain_name, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import chain_name
 from keeper.common.units import ceil_div, symbol_text
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency

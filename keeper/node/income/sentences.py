@@ -1,8 +1,8 @@
 """Word the income ledger's entries, for the terminal and for the dashboard's events."""
 
-from keeper.common.amounts import dollars
+from keeper.common.amounts import dollars, truncated_dollars
 from keeper.common.chains.facts import GWEI
-from keeper.common.formatting import CHAINS, native_amount, truncated_dollars
+from keeper.common.formatting import CHAINS, native_amount
 from policies.records.income import IncomeKind
 
 

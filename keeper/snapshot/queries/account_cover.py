@@ -4,7 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
-from keeper.common.formatting import chain_name, rate_text, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import chain_name, rate_text
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ppm_ceil, symbol_text

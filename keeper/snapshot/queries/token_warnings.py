@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator, Mapping
 
-from keeper.common.formatting import chain_name, truncated_dollars
+from keeper.common.amounts import truncated_dollars
+from keeper.common.formatting import chain_name
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import decode

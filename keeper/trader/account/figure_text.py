@@ -1,11 +1,6 @@
 """Format an account's figures, rounded against the account as on the trader's page."""
 
-from keeper.common.amounts import dollars, format_units, may_have_thousands_point
-
-
-def dollars_down(uusd: int) -> str:
-    """Return dollars and cents, rounded down. An offer of dollars is printed in this way."""
-    return dollars(uusd - uusd % 10_000)
+from keeper.common.amounts import format_units, may_have_thousands_point
 
 
 def offer_text(units: int, decimals: int) -> str:

@@ -11,14 +11,13 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from keeper.chain.evm import codec
-from keeper.common.amounts import dollars
+from keeper.common.amounts import dollars, dollars_down
 from keeper.common.errors import FlowkeeperError
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.pool import WISHED_TOPIC, PoolRequest, logged_request
 from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.queries.objects import AccountRequest
 from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
-from keeper.trader.account.figure_text import dollars_down
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.account.unpaid_gains import smallest_transfer
 from keeper.trader.connection.errors import StillPendingError

@@ -8,6 +8,7 @@ import msgspec
 
 from keeper.common.amounts import (
     dollars,
+    dollars_down,
     format_units,
     may_have_decimal_comma,
     may_have_thousands_point,
@@ -19,7 +20,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ce
 from keeper.trader import Client, RefusedError, TraderIntent
 from keeper.trader.account.arguments import percent_ppm, trigger_prices
 from keeper.trader.account.closing import close_risk
-from keeper.trader.account.figure_text import dollars_down, offer_text
+from keeper.trader.account.figure_text import offer_text
 from keeper.trader.account.figures import RESERVE_MOVE_PPM
 from keeper.trader.account.markets import Market
 from keeper.trader.account.pending import VenuePosition, read_position

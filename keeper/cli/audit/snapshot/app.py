@@ -14,8 +14,8 @@ from keeper.cli.audit.snapshot import bring
 from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
+from keeper.common.amounts import truncated_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import truncated_dollars
 from keeper.common.storage.files import parse_json, read_text
 from keeper.common.storage.store import Store
 from keeper.common.units import PPM

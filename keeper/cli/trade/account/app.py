@@ -31,7 +31,7 @@ from keeper.cli.common.trader import Api, KeyFile, Network, Rpc, named_network, 
 from keeper.cli.trade.account import trade
 from keeper.cli.trade.account.exit import exit_
 from keeper.cli.trade.account.state_text import print_coin_payments, print_history, print_state
-from keeper.common.amounts import dollars, format_units
+from keeper.common.amounts import dollars, dollars_down, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
@@ -44,7 +44,6 @@ from keeper.settings.keys import address_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.queries.account_basis import coin_payments
 from keeper.snapshot.queries.summary import margin_facts
-from keeper.trader.account.figure_text import dollars_down
 from keeper.trader.history.fills import DEFAULT_ENTRIES, MAX_ENTRIES
 
 app = typer.Typer(no_args_is_help=True, help="Deposit, trade and withdraw with a margin account.")

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from keeper.cli.common.output import format_expiry, print_rows, print_table
-from keeper.common.amounts import dollars, format_units
+from keeper.common.amounts import dollars, dollars_down, format_units
 from keeper.common.formatting import rate_text, utc_time
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
@@ -11,7 +11,7 @@ from keeper.settings.waits import wait_text
 from keeper.snapshot.queries.objects import AccountRequest, CoinPayment
 from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader import MarginAccountState, PerpPosition, TradeHistory
-from keeper.trader.account.figure_text import dollars_down, health_text, offer_text
+from keeper.trader.account.figure_text import health_text, offer_text
 from keeper.trader.account.figures import OPEN_STATES
 from keeper.trader.account.sealed import unknown_parts
 from keeper.trader.account.triggers import TRIGGER_NAMES

@@ -9,8 +9,9 @@ from collections.abc import Callable, Sequence
 
 import trio
 
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import LocalError
-from keeper.common.formatting import approx_dollars, chain_name, ratio
+from keeper.common.formatting import chain_name, ratio
 from keeper.common.units import NO_DEBT, PPM
 from keeper.devnet.drill.guard.crash import liquidation, next_fall, plan_crash
 from keeper.devnet.drill.guard.market import ForkMarket

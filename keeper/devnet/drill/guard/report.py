@@ -2,7 +2,8 @@
 
 from dataclasses import dataclass
 
-from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio
 from keeper.common.units import NO_DEBT, PPM
 
 NOT_SHOWN = (

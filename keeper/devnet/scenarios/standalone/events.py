@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
-from keeper.common.formatting import truncated_dollars
+from keeper.common.amounts import truncated_dollars
 from keeper.common.hashing import type_hash
 from keeper.contracts import topic
 from keeper.devnet.contract_harness import Contract

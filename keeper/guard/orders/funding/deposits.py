@@ -7,7 +7,7 @@ keeper's deposit as a foreign rescue, which is open until the account's ledger s
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.hashing import keccak
 from keeper.common.units import USD, ChainId, ppm_ceil
 from keeper.guard.history import DAY_S

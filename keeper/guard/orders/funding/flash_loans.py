@@ -5,7 +5,7 @@ from functools import partial
 
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.guard.loans.funding import units_to_repay
 from keeper.guard.loans.liquidity import Liquidity, read_liquidity
 from keeper.guard.orders.model import UNLIMITED, ZERO

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from keeper.chain.port import Chain, Log
+from keeper.common.amounts import approx_dollars
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import approx_dollars
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.timing.clock import Instant

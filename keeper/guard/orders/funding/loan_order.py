@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.port import Call
 from keeper.chain.reads import head_since
-from keeper.common.formatting import approx_dollars
+from keeper.common.amounts import approx_dollars
 from keeper.common.units import PPM, USD
 from keeper.guard.loans import funding
 from keeper.guard.loans.liquidity import Liquidity

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 
 from keeper.bridges.known import chain_name
+from keeper.common.amounts import approx_dollars
 from keeper.common.condition import Condition, Remedy, bad, ok
-from keeper.common.formatting import approx_dollars, utc_time
+from keeper.common.formatting import utc_time
 from keeper.common.units import ChainId
 from keeper.guard.history import DAY_S
 from keeper.guard.rescue import Rescue

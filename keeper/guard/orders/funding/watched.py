@@ -5,7 +5,8 @@ from dataclasses import dataclass, field, replace
 from keeper.bridges.known import chain_name, tokens
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
-from keeper.common.formatting import approx_dollars, duration
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import duration
 from keeper.common.schedule import Schedule
 from keeper.common.text import printable
 from keeper.guard.background import RECHECK

@@ -3,7 +3,8 @@
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.formatting import approx_dollars, health, percent, sentence
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import health, percent, sentence
 from keeper.common.units import PPM
 from keeper.guard.setup.outlook import Outlook
 

@@ -4,7 +4,8 @@ from collections.abc import Collection
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.formatting import approx_dollars, round_up, short
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import round_up, short
 from keeper.common.units import USD
 from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.loans.stop_loss import MIN_STOP_HEALTH_PPM

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.formatting import approx_dollars, ratio, sentence
+from keeper.common.amounts import approx_dollars
+from keeper.common.formatting import ratio, sentence
 from keeper.guard.orders.model import ZERO, ProtectionOrder
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup import text

@@ -63,7 +63,7 @@ def test_the_terminal_and_the_record_repeat_the_ledger(tmp_path):
         "Earned $20.00 for a liquidation, after a price of $80.00. Net so far: $20.00.",
         "A liquidation closed nothing, so it earned no bonus and cost no price."
         " Net so far: $20.00.",
-        "A penalty took 0.01 ETH ($30.00) from the bond. Net so far: −$10.00.",
+        "A penalty took 0.01 ETH ($30.00) from the bond. Net so far: -$10.00.",
     ]
 
 

@@ -8,9 +8,8 @@ from typer.testing import CliRunner
 
 from keeper.cli.audit import challenge
 from keeper.cli.main import app
-from keeper.common.amounts import dollars
+from keeper.common.amounts import dollars, truncated_dollars
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import truncated_dollars
 from keeper.common.hashing import keccak
 from keeper.common.storage.store import Store
 from keeper.contracts import abi_type, artifact
