@@ -30,6 +30,7 @@ def readable(search_path: Iterable[str]) -> Iterator[str]:
         *_SYSTEM,
         os.path.dirname(os.__file__),
         os.path.join(sys.base_prefix, "lib"),
+        os.path.join(sys.base_prefix, "share", "zoneinfo"),  # a conda Python has its own
         os.path.join(source, "policies"),
         os.path.join(source, "keeper"),
     }
