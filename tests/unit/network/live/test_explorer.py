@@ -153,6 +153,7 @@ async def test_old_auctions_come_in_pages_and_the_reach_follows_those_that_are_d
 
 async def test_a_liquidation_in_missed_views_is_found_and_its_unseen_payment_is_not_denied(page):
     env, award = page.env, page.award(1_850, RIVAL)
+    env.chains[B].table = env.chains[B].table.with_folded(bytes(32), 0)
     env.execute(award, RIVAL)
     for _ in range(6):
         for transfer in (one for one in env.view().decisions if one.kind == "Transfer"):
