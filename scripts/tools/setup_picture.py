@@ -26,8 +26,9 @@ async def take(folder: Path) -> None:
 
         def visit(url: str) -> None:
             with chromium(folder) as browser:
-                browser.look(1_080, 920)
+                browser.look(1_080, 960)
                 wallet.open(browser, url)
+                browser.wait("return document.querySelector('.alerts li')")  # no keeper runs
                 browser.picture(PICTURE)
                 wallet.answer_until(browser, "Done.")
 
