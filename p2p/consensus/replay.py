@@ -9,7 +9,7 @@ record ─► inputs ─► core ─► effects, compared with the recorded hash
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Never
 
 from keeper.common.errors import StoreError
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
@@ -44,6 +44,9 @@ class _Playback(LogAnswers):
             recorded = self.answers[0][0] if self.answers else "nothing"
             raise ReplayMismatch(f"the core asks for {query}, the record holds {recorded}")
         return self.answers.pop(0)[1]
+
+    def _inner(self) -> Never:
+        raise ReplayMismatch("the core asks its log for something that no record holds")
 
     def write(self, records: Sequence[Record]) -> None:
         pass  # a replay changes nothing on disk

@@ -14,8 +14,9 @@ from tests.support.faults.blocking import RUNNING
 
 _PRODUCT = f"{Path(keeper.__file__).parent}/"
 _TRANSPORT = re.compile(
-    r"chain/(?!index/|follower)|web/|common/|bridges/services|transactions/(steps|session\.)"
-    r"|guard/(retries|outages|market.py:read_outputs)"
+    r"chain/(?!index/|follower)|web/|common/|bridges/services"
+    r"|transactions/sessions/(steps|session\.)"
+    r"|venues/loans/market.py:read_outputs"
     r"|venues/(port|block_reader|exchanges/base|\w+/client)|.*:<"
 )
 """Code that only passes a request on, and treats all its callers alike."""

@@ -24,6 +24,8 @@ def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
     client._check = True
     client.connection = SimpleNamespace(
         account=bytes(32),
+        signer=object(),
+        owner=b"\x11" * 20,
         chain=lambda number: SimpleNamespace(id=number),
         token=lambda _chain, name: Token(symbol(name), bytes(20), 6),
         read=lambda _chain, index, *_: (balances[index],),

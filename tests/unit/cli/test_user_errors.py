@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -19,6 +20,7 @@ from keeper.cli.mcp import parse_time
 from keeper.cli.network import join
 from keeper.cli.run import FlightRecordFiles, start_logging
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
+from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId, symbol
 from keeper.guard.setup.context import GuardContext
 from keeper.settings import config
@@ -115,11 +117,13 @@ def test_an_interrupted_join_can_be_repeated(
     rpc = [argument for endpoint in others for argument in ("--rpc", endpoint)]
     arguments = ["network", "join", str(file), "--home", str(alone), *rpc]
 
-    def stop(*_: object) -> None:
-        raise KeyboardInterrupt
+    def stop_at_the_network(path: Path, *rest: Any) -> None:
+        if path.name == "network.json":
+            raise KeyboardInterrupt
+        replace_file(path, *rest)
 
     with monkeypatch.context() as patch:
-        patch.setattr("keeper.settings.home.shutil.copyfile", stop)
+        patch.setattr("keeper.settings.home.replace_file", stop_at_the_network)
         assert CliRunner().invoke(main.app, arguments).exit_code == 130
     assert CliRunner().invoke(main.app, arguments).exit_code == 0
     settings = config.load(alone)

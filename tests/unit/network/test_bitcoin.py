@@ -18,6 +18,7 @@ from keeper.network.node import Node
 from keeper.settings import config, home, network
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.standalone.services import register_services
 from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.types import Member
 from tests.support.models.clearing import NETWORK, A, B
@@ -51,7 +52,13 @@ async def test_a_member_has_a_payer_only_if_the_network_has_a_bitcoin_chain(
         work=TEST_KDF_COST,
     )
     settings = config.load(tmp_path / "home")
-    node = Node(settings, network.load(settings.network_file), keys, TEST_KDF_COST)
+    node = Node(
+        settings,
+        network.load(settings.network_file),
+        keys,
+        TEST_KDF_COST,
+        register_services=register_services,
+    )
     assert isinstance(node.chains.get(CHAIN), BitcoinChain) is pays
     me = Member(keys.address, keys.peer_id)
     others = [Member(bytes([at]) * 20, b"peer %d" % at) for at in range(3)]

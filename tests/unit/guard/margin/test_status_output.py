@@ -1,5 +1,6 @@
 """The commands and the dashboard describe a margin account correctly."""
 
+from contextlib import closing
 from decimal import Decimal
 from types import SimpleNamespace
 
@@ -7,6 +8,7 @@ import pytest
 import trio
 
 from keeper.cli.guard.report import explanation
+from keeper.common.storage.store import Store
 from keeper.common.units import NO_DEBT, USD, ChainId
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits
 from keeper.guard.dashboard.sections import GuardDashboard
@@ -17,6 +19,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.doctor.finding import Grade
 from keeper.transactions.request import Mode
 from keeper.venues.loans.position import Position, TokenPosition
@@ -33,7 +36,8 @@ async def test_reports_name_the_venue_and_the_direction(autojump_clock):
         status = guard.statuses()[1]
         line = grade_account(status, "", live=True, running=True).message
         assert "at hyperliquid is protected" in line
-        assert "% against it" in GuardDashboard.status_sentence(SimpleNamespace(_guard=guard))
+        with closing(Store(":memory:")) as store:
+            assert "% against it" in GuardDashboard(guard, EventLog(store)).status_sentence()
 
 
 async def test_a_command_or_a_restart_uses_the_levels_of_the_running_guard(autojump_clock):

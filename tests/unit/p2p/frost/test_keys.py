@@ -120,7 +120,7 @@ def test_a_leftover_temporary_file_does_not_block_the_next_write(
 ) -> None:
     """In a container, the restarted process has the same pid."""
 
-    def killed(*_: object) -> None:
+    def killed(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
