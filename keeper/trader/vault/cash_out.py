@@ -34,10 +34,13 @@ def withdrawable(statement: Statement, chain: ChainId, token: Token) -> tuple[in
         RefusedError: there is no balance, or all of it is needed.
     """
     name = symbol_text(token.asset)
-    if not (balance := sum(leg.size for leg in statement.balances(chain, name))):
+    if not any(balances := [leg.size for leg in statement.balances(chain, name)]):
         raise RefusedError(f"the account has no {name} on chain {chain}")
     amount = statement.withdrawable(chain, token.asset)
-    note = staying_text(statement, balance - amount, token)
+    note = staying_text(statement, max(balances) - amount, token)
+    if elsewhere := sum(balances) - max(balances):
+        rest = f"{vault.amount_text(elsewhere, token)} stays in another vault; withdraw again"
+        note = "; ".join(filter(None, [note, rest]))
     if not amount:
         raise RefusedError(note)
     return amount, note

@@ -1,7 +1,5 @@
 """Amounts as people type them are accepted where they have one meaning."""
 
-from types import SimpleNamespace
-
 import pytest
 from typer.testing import CliRunner
 
@@ -12,46 +10,13 @@ from keeper.cli.trade.bitcoin import parse_coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from keeper.settings.network import Token
-from keeper.trader import Client
-from keeper.trader.connection.errors import RefusedError
-from keeper.trader.vault import balances as vault
-from keeper.trader.vault import cash_out
-from tests.support.models.statements import statement_of
+from keeper.trader.account.arguments import token_units
 
 
-def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
-    client = Client.__new__(Client)
-    client._check = True
-    client.connection = SimpleNamespace(
-        account=bytes(32),
-        signer=object(),
-        owner=b"\x11" * 20,
-        chain=lambda number: SimpleNamespace(id=number),
-        token=lambda _chain, name: Token(symbol(name), bytes(20), 6),
-        read=lambda _chain, index, *_: (balances[index],),
-    )
-    monkeypatch.setattr(vault, "vaults", lambda *_: range(len(balances)))
-    monkeypatch.setattr(
-        cash_out,
-        "read_statement",
-        lambda *_, **__: SimpleNamespace(legs=(), traded=(), sealed=statement_of([]).sealed),
-    )
-    monkeypatch.setattr(vault, "request_withdrawal", lambda *arguments, check: arguments[3])
-    return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)
-
-
-def test_a_dollar_sign_is_accepted_for_dollar_tokens_only(monkeypatch):
-    assert withdrawn(monkeypatch, "$1,000") == 1_000_000_000
+def test_a_dollar_sign_is_accepted_for_dollar_tokens_only():
+    assert token_units("$1,000", Token(symbol("USDC"), bytes(20), 6)) == 1_000_000_000
     with pytest.raises(ConfigError, match="not an amount"):
-        withdrawn(monkeypatch, "$100", "ETH")
-
-
-def test_the_amount_all_withdraws_from_the_only_vault_with_a_balance(monkeypatch):
-    assert withdrawn(monkeypatch, "all", balances=(0, 7)) == 7
-    with pytest.raises(RefusedError, match="no USDC"):
-        withdrawn(monkeypatch, "all", balances=(0,))
-    with pytest.raises(RefusedError, match="several vaults"):
-        withdrawn(monkeypatch, "all", balances=(1, 7))
+        token_units("$100", Token(symbol("ETH"), bytes(20), 6))
 
 
 def test_the_faucet_accepts_thousands_separators(tmp_path):

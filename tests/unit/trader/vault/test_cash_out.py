@@ -92,3 +92,13 @@ def test_no_ether_stays_for_a_loss_that_dollars_pay():
 
     assert kept(5_000) == 0
     assert 0.5 < kept(2_000) / kept(0) < 0.55
+
+
+def test_all_means_the_largest_balance_of_one_vault_and_names_that_of_another():
+    earlier = replace(cash(1), venue=bytes(20))
+    assert cash_out.withdrawable(statement_of([cash(7)]), A, DOLLAR) == (7 * USD, "")
+    amount, note = cash_out.withdrawable(statement_of([earlier, cash(7)]), A, DOLLAR)
+    assert amount == 7 * USD
+    assert note.startswith("1 USDC stays in another vault")
+    with pytest.raises(RefusedError, match="no USDC"):
+        cash_out.withdrawable(statement_of([]), A, DOLLAR)
