@@ -113,7 +113,7 @@ def test_refusals_name_their_cause_and_send_nothing(net):
             lambda: client.withdraw(5, chain=VENUE),
             "holds 0 USDC here.*keeper trade intent withdraw",
         ),
-        (lambda: client.plan_withdrawal(100, chain=VENUE), "covers only 9[0-9.]+ USDC"),
+        (lambda: client.plan_withdrawal(100, chain=VENUE), "withdraw at most 9[0-9.]+ USDC"),
         (lambda: client.plan_position("ETH-USD", 1), "pool cannot cover"),
         (lambda: Client(net.folder, b"\x33" * 32).credit(0), "no native token"),
     ):
