@@ -29,8 +29,8 @@ PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "trade.png"
 STEP_S = 20
 """The time that each price lasts: enough for an auction and its execution."""
 COUNTED_S = 60
-MAX_REQUESTS = 0.15 * 14.1
-"""A tab of 0.7.0 made 14.1 requests a second in another story; in this one, 10.1 under load."""
+MAX_REQUESTS = 1.5
+"""0.15 of the 10.1 requests a second that release 0.7.0 made in this story."""
 ACCOUNT_AGE = """
 const token = localStorage.getItem("flowkeeper-trade-token");
 const state = fetch(`state?token=${token}`).then((answer) => answer.json());

@@ -27,6 +27,7 @@ from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.page import forms, jobs, liveness, prices
 from keeper.trader.page.exit_plan import exit_notices
+from keeper.trader.page.shared_reads import QUIET_POLLS, SharedConnection
 from keeper.trader.plans.account import AccountPlanner
 from keeper.web import wallet_queue
 from tests.support.anvil import anvil_binary
@@ -366,6 +367,22 @@ def test_a_chain_that_answers_without_new_blocks_counts_as_stopped(client, monke
     assert not pulse.problem()
     pulse.note(Head(13, 103))
     assert pulse.problem() == f"the newest known block of chain {HUB} is 3 s old"
+
+
+def test_a_quiet_account_spares_its_events_and_a_foreign_deposit_shows_at_once(client):
+    shared = SharedConnection.of(client.connection)
+    reader = client.through(shared)
+
+    def poll():
+        head = shared.poll(HUB)
+        reader.show()
+        return shared.events_head(HUB, head) is head
+
+    assert 1 <= sum([poll() for _ in range(4 + QUIET_POLLS)][4:]) <= 2
+    client.deposit(100, chain=HUB)
+    assert poll()
+    assert len(reader.history().movements) == 1
+    assert [poll(), poll()] == [True, False]
 
 
 def test_a_close_survives_another_chains_outage_and_never_ruins_a_hedge(folder, client, keeper):

@@ -82,12 +82,16 @@ class AccountLogs:
             "topics": [None, hex_of(self.connection.account)],
         }
 
+    def _end(self, chain: ChainId, head: Head) -> Head:
+        return self.connection.events_head(chain, head)
+
     def read(self, chain: ChainSpec, first: int | None = None) -> ChainLogs:
         """Read back to block `first`, or else to the account's first order."""
         with self._lock:
             head = self.connection.head(chain.id)
-            last_head, cache = self._newest.get(chain.id, (None, None))
-            if cache is None or last_head is not head:  # only a display's readers share a head
+            end = self._end(chain.id, head)
+            last_end, cache = self._newest.get(chain.id, (None, None))
+            if cache is None or last_end is not end:  # only a display's readers share a head
                 cache = self._load(chain.id)
             ranges, logs = list(cache.ranges), list(cache.logs)
             query = self._query(chain)
@@ -96,7 +100,7 @@ class AccountLogs:
                 orders = (log for log in logs if log.topics[0] == ORDERED_TOPIC)
                 blocks = (log.block.number for log in orders if unsigned(log.data, 0) == 1)
                 lowest = next(blocks, chain.start_block) if first is None else first
-                return _newest_gap(ranges, lowest, head.number)
+                return _newest_gap(ranges, lowest, end.number)
 
             async def scan(client: EvmChain) -> None:
                 for _ in range(MAX_QUERIES):
@@ -115,8 +119,8 @@ class AccountLogs:
             self.connection.run(chain.id, scan)
             logs.sort(key=lambda log: (log.block.number, log.position))
             whole = _ChainCache(cache.span, ranges, logs)
-            self._newest[chain.id] = head, whole
-            self._keep(chain.id, whole, head.number)
+            self._newest[chain.id] = end, whole
+            self._keep(chain.id, whole, end.number)
         runs = [[log for log in logs if low <= log.block.number <= high] for low, high in ranges]
         is_from_start = len(ranges) == 1 and ranges[0][0] <= chain.start_block
         return ChainLogs(head, runs, gap[1] if (gap := newest_gap()) else None, is_from_start)
@@ -164,6 +168,9 @@ class _FlowLocks(AccountLogs):
     def _query(self, chain: ChainSpec) -> dict[str, object]:
         escrow = self.connection.address(chain, "Escrow")
         return {"address": [hex_of(escrow)], "topics": [hex_of(PREPARED_TOPIC)]}
+
+    def _end(self, chain: ChainId, head: Head) -> Head:
+        return head  # no getter of the account shows a new lock
 
 
 def _merged(ranges: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:

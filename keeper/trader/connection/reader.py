@@ -101,6 +101,10 @@ class NetworkReader(ABC):
         """Return the result of a read that a display need not repeat with every poll."""
         return read()
 
+    def events_head(self, chain: ChainId, head: Head) -> Head:
+        """Return the block up to which the account's events are needed to know those of `head`."""
+        return head
+
     def chain(self, name: int | str) -> ChainSpec:
         """Return a chain by id or name.
 

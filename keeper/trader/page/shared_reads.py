@@ -15,6 +15,7 @@ from typing import Any
 
 from keeper.chain.port import Call, Simulation
 from keeper.chain.reads import READ_GAS
+from keeper.common.abi import calldata
 from keeper.common.units import ChainId
 from keeper.trader.connection.errors import EARLY_PRICE, refusal
 from keeper.trader.connection.reader import Head
@@ -24,14 +25,24 @@ SELDOM_S = 60.0
 """The life of a result that changes slowly. A call is dropped after twice that without use."""
 FRESH_S = 6.0
 """An older poll answers nothing."""
+QUIET_POLLS = 7
+"""While an account's getters do not change, its events are read only after this many polls."""
+_EXPOSURE = calldata("exposure(bytes32)", bytes(32))[:4]
+"""The one getter of an account that changes with the price."""
 
 
 @dataclass
 class _ChainPoll:
-    """The results at one block. Other reads that were made since are in `others`."""
+    """The results at one block. Other reads that were made since are in `others`.
+
+    `own` has those of the account's getters, which `quiet` polls in a row have left unchanged.
+    """
 
     head: Head
     results: dict[Call, Simulation]
+    own: dict[Call, bytes]
+    quiet: int
+    events_head: Head
     at: float = field(default_factory=time.monotonic)
     others: dict[Hashable, Any] = field(default_factory=dict)
 
@@ -70,13 +81,29 @@ class SharedConnection(Connection):
             self._polls.pop(chain, None)
             raise
         head = Head(read.number, read.timestamp, base_fee=read.base_fee)
-        self._polls[chain] = _ChainPoll(head, dict(zip(calls, read.results, strict=True)))
+        results, last = dict(zip(calls, read.results, strict=True)), self._fresh(chain)
+        own = {
+            call: result.output
+            for call, result in results.items()
+            if self.account in call.data and not call.data.startswith(_EXPOSURE)
+        }
+        quiet = last.quiet + 1 if last and own and own == last.own else 0
+        # The poll after a change reads the events again, because an endpoint's logs can lag.
+        events_head = last.events_head if last and quiet > 1 and quiet % QUIET_POLLS else head
+        self._polls[chain] = _ChainPoll(head, results, own, quiet, events_head)
         return head
+
+    def events_head(self, chain: ChainId, head: Head) -> Head:
+        """Return an earlier block if the account has not changed since."""
+        poll = self._fresh(chain)
+        return poll.events_head if poll and poll.head is head else head
 
     def forget(self) -> None:
         """Drop the results that change slowly, as after an action of the trader."""
         with self._lock:
             self._kept = {}
+        for poll in list(self._polls.values()):
+            poll.own = {}
 
     def _fresh(self, chain: ChainId) -> _ChainPoll | None:
         poll = self._polls.get(chain)
