@@ -78,7 +78,7 @@ class StopLoss(Member):
 class EmptyLiquidation(StopLoss):
     """Ether crashes just after the stop, whose fill leaves the liquidation nothing to close."""
 
-    swept, calm_run_s = "*@venue@eth_sendRawTransaction@*", 60
+    swept, calm_run_s = "*@venue@eth_sendRawTransaction*", 60
     own_sites = ()
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
