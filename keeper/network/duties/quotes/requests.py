@@ -97,15 +97,15 @@ class QuoteRequests:
         if snapshot.cache is not None:
             self._pricing = ViewPricing(snapshot.cache.context)
 
-    def inputs(self, tick: int) -> QuoteInputs:
-        """Return this member's part of a tick's observation."""
+    def inputs(self, tick: int, most: int = MAX_ORDERS) -> QuoteInputs:
+        """Return this member's part of a tick's observation, with at most `most` orders."""
         if not self._chains:
             return QuoteInputs()
         now_s = (self._network.genesis_time_ms + tick * self._network.tick_ms) // 1000
         books = {
             row[0]: book for row in self._exchange_prices() if (book := SeenBook(*row)).is_valid
         }
-        orders = sorted(self._orders(now_s))
+        orders = sorted(self._orders(now_s)[:most])
         return QuoteInputs(
             books=tuple(sorted(books.values())[:MAX_BOOKS]),
             orders=tuple(orders),
