@@ -192,7 +192,9 @@ class MarginWithdrawal:
 
     def _run(self, wait: bool) -> None:
         try:
-            PartRequests(self._connection, self._step, self._store, check=False).run(wait=wait)
+            PartRequests(
+                self._connection, self._step, self._store, check=False, checks_receiver=False
+            ).run(wait=wait)
         except FlowkeeperError as error:
             self._has_failed = True
             rest = vault_limits.amount_text(self._claim.units - self._paid(), self._token)

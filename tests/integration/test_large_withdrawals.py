@@ -411,3 +411,15 @@ def test_an_unreachable_chain_does_not_stop_the_exit_on_another(net):
     net.client.deposit(100, chain=HUB)
     result = Client(net.folder, KEY, rpc={VENUE: ()}).exit()
     assert [(it.chain, it.state) for it in result.vaults] == [(HUB, "waiting"), (VENUE, "unknown")]
+
+
+def test_a_stored_withdrawal_does_not_pay_a_wallet_that_only_another_chain_has_got_since(net):
+    safe = "0x" + "5a" * 20
+    net.deposit(50_000)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal(20_000, chain=HUB, to=safe)
+    net.client.connection.request(VENUE, "anvil_setCode", safe, "0x00")
+    ended = net.client.execute(plan)
+    assert ended.state == "failed"
+    assert "contract" in ended.detail
+    assert net.cash(safe) == 0

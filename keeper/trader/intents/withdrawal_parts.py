@@ -29,6 +29,7 @@ from keeper.trader.account.newest import parameters, prices, vaults
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.intents.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
 from keeper.trader.intents.steps import (
@@ -224,7 +225,11 @@ def _paid(step: WithdrawalStep) -> int:
 
 
 class PartRequests:
-    """Runs one step. `save` stores its progress, with a text for the intent's detail."""
+    """Runs one step. `save` stores its progress, with a text for the intent's detail.
+
+    A stored step can be older than a contract wallet at its receiver, so each request checks that
+    address. `checks_receiver` is False for a caller that has just checked it on other endpoints.
+    """
 
     def __init__(
         self,
@@ -233,12 +238,13 @@ class PartRequests:
         save: Callable[[str], None],
         *,
         check: bool,
+        checks_receiver: bool = True,
     ) -> None:
         self._connection = connection
         self._step = step
         self._progress = step.progress
         self._save_detail = save
-        self._check = check
+        self._check, self._checks_receiver = check, checks_receiver
         self._chain = connection.chain(step.record.chain)
         self._token = connection.token(self._chain, step.terms.token)
         self._to = bytes.fromhex(step.terms.to[2:])
@@ -330,6 +336,8 @@ class PartRequests:
 
     def _send(self, amount: int) -> None:
         connection, progress = self._connection, self._progress
+        if self._checks_receiver:
+            check_payment(connection, self._to, self._chain.id)
         progress.from_block = connection.head(self._chain.id).number + 1
         progress.part = Units(amount)
         self._save()
