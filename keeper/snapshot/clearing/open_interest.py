@@ -6,7 +6,7 @@ because no outsider has to bid. A crash liquidates one side of each market, on a
 so the venues share the limit in proportion to their pools.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.contracts.port import Records
@@ -45,14 +45,18 @@ def within_bonds(
     return free if backed <= allowed else allowed * own_gap_ppm // PPM
 
 
-def usable_within_bonds(context: Context, chain: ChainId, free: int) -> int:
+def usable_within_bonds(
+    context: Context, chain: ChainId, free: int, risk_of: Callable[[ChainSpec], int]
+) -> int:
     """Return the part of a pool's free value that the other venues' positions leave, µUSD.
 
-    It sets the borrowing rate, which an idle loan to another pool must not raise.
+    It sets the borrowing rate, which an idle loan or a pending order at another pool must not
+    raise. `risk_of` returns the risk of a venue's positions that pay a borrowing fee.
     """
     if (total := _total(context)) is None:
         return free
-    left = max(0, total - _open_elsewhere(context, chain, {}))
+    others = (spec for spec, _ in _other_venues(context, chain))
+    left = max(0, total - sum(risk_of(at) * PPM // _least_gap_ppm(context, at) for at in others))
     return min(free, left * _least_gap_ppm(context, context.network.chain(chain)) // PPM)
 
 

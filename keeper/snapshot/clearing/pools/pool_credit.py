@@ -14,6 +14,7 @@ that a position has no price at all.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.contracts.leaves import CREDIT_LEAF
@@ -132,6 +133,13 @@ def _positions_risk(context: Context, spec: ChainSpec) -> int:
     return book.cached(f"risk on {spec.id}", (), lambda: total_risk(gap_risks(book, spec)))
 
 
+def _paying_risk(context: Context, spec: ChainSpec) -> int:
+    """Return a venue's risk without its pending openings, which pay no borrowing fee."""
+    due = perps.due_orders(spec, context.tables[spec.id]).values()
+    has_openings = not all(order.terms.closes for order in due)
+    return (_positions_risk if has_openings else _at_risk)(context, spec)
+
+
 def _use(
     context: Context,
     spec: ChainSpec,
@@ -143,14 +151,11 @@ def _use(
     """Return the use of a pool's capital, which sets its borrowing rate."""
     overdue = overdue_withdrawals(context, spec, context.tables[spec.id], ledger)
     leaving = _leaving(ledger, spec.id, value, overdue)
-    capacity = _limit(usable_within_bonds(context, spec.id, max(0, risk.kept(value - leaving))))
+    free = max(0, risk.kept(value - leaving))
+    capacity = _limit(usable_within_bonds(context, spec.id, free, partial(_paying_risk, context)))
     # Lenders cannot withdraw the traders' open losses, whether or not one of them asks.
     open_losses = min(uncollected, -holdings_at(context)[spec.id].unrealised_gain)
-    # A venue that takes quotes logs pending openings too. They pay no borrowing fee.
-    due = perps.due_orders(spec, context.tables[spec.id]).values()
-    has_openings = not all(order.terms.closes for order in due)
-    at_risk = (_positions_risk if has_openings else _at_risk)(context, spec)
-    return PoolUse(value, max(at_risk, open_losses), capacity)
+    return PoolUse(value, max(_paying_risk(context, spec), open_losses), capacity)
 
 
 @dataclass(frozen=True, slots=True)

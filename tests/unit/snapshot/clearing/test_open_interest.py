@@ -2,6 +2,7 @@
 
 import pytest
 
+from keeper.contracts.records import perps
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.perps import AT_RISK_TOPIC
 from keeper.margin.cover import PoolCover
@@ -41,7 +42,12 @@ def test_only_the_members_active_bonds_count(logs, free, allowed):
 def test_venues_share_the_limit_in_proportion_to_their_pools():
     view = context(*BONDS, covers={A: PoolCover(10_000_000 * USD, 0)})
     assert within_bonds(view, B, 20_000_000 * USD, {}) == 2_000_000 * USD
-    assert usable_within_bonds(view, B, 20_000_000 * USD) == 3_000_000 * USD, "the rate ignores it"
+    assert (
+        usable_within_bonds(
+            view, B, 20_000_000 * USD, lambda at: perps.at_risk(at, view.tables[at.id])
+        )
+        == 3_000_000 * USD
+    ), "the rate ignores it"
 
 
 def test_a_new_pool_gets_only_what_the_other_venues_positions_leave():
