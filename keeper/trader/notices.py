@@ -46,6 +46,8 @@ def danger_warning(statement: Statement, state: MarginAccountState) -> str:
     deposit = ceil_div(missing * PPM, PPM - dollar.haircut_ppm)
     text += f". To restore {health_text(RESTORED_PPM)}, deposit {dollars(deposit)}"
     text += f" in {symbol_text(dollar.symbol)}"
+    if margin.equity <= 0:  # a close would only turn the loss into a debt
+        return text
     if len(state.positions) > 1:  # closing one side of a hedge lowers the health
         return f"{text}, or reduce the positions"
     (held,) = state.positions
@@ -120,16 +122,12 @@ def liquidation_text(entries: Sequence[HistoryEntry], state: MarginAccountState 
 
 
 def _remains_text(entry: HistoryEntry, state: MarginAccountState) -> str:
-    text = "No position remains there"
+    """Name the rest. A page reads the history rarely, so this has no figure that prices move."""
     for held in state.positions:
         if (held.chain, held.market) == (entry.chain, entry.market):
-            text = (
-                f"The account still holds {offer_text(abs(held.size), held.decimals)} {held.market}"
-            )
-            text += f" at a health of {health_text(state.health_ppm)}" if state.health_ppm else ""
-    if state.equity_uusd is None:
-        return text
-    return f"{text}, and the equity is {dollars_down(state.equity_uusd)}"
+            size = offer_text(abs(held.size), held.decimals)
+            return f"The account still holds {size} {held.market}"
+    return "No position remains there"
 
 
 def profit_text(state: MarginAccountState) -> str:

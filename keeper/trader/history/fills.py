@@ -137,7 +137,9 @@ class ProfitTotals:
         if self.expected_charges_uusd:
             parts["expected charges for liquidations"] = -self.expected_charges_uusd
         if self.pools_uusd is not None:
-            parts["loans, after the borrowing fee and any charges"] = self.pools_uusd
+            # No log tells a lender's result from a debt that keepers have written off.
+            debts = ", with any debt that was written off" if self.may_include_charges else ""
+            parts[f"loans, after the borrowing fee and any charges{debts}"] = self.pools_uusd
         if self.discount_uusd:
             parts["discount on the tokens that paid"] = -self.discount_uusd
         return parts

@@ -32,6 +32,10 @@ def test_each_remedy_of_a_near_liquidation_ends_the_warning(coins):
         assert not warning(after)
 
 
+def test_no_close_is_advised_once_the_equity_is_gone():
+    assert warning(statement_of([cash(100), position(7)], realised=-200)).endswith("in USDC")
+
+
 def test_a_debt_is_named_with_what_it_leaves_of_a_deposit(monkeypatch):
     statement = statement_of([cash(1_000)], realised=-1_564)
     assert notices.debt_warning(statement).startswith("the account owes $564.00")
@@ -49,10 +53,10 @@ def test_the_parts_of_a_liquidation_are_told_together_with_what_remains():
         figures = -coins * UNIT, dollars * E8, 50 * USD, -300 * USD
         return HistoryEntry(B, 1, time, "", "liquidation", "ETH-USD", 8, *figures)
 
-    state = replace(statement_of([cash(900), position(4)]).state, health_ppm=1_029_000)
+    state = statement_of([cash(900), position(4)]).state
     entries = part(90_060, 1, 1_700), part(90_000, 3, 1_900), part(0, 9, 2_500)
-    assert notices.liquidation_text(entries, replace(state, equity_uusd=880 * USD)) == (
+    assert notices.liquidation_text(entries, state) == (
         f"keepers liquidated 4 ETH-USD on chain {B} at an average of $1,850.00 on"
         " 1970-01-02 01:01:00 UTC. That cost a bonus of $100.00, and realised a loss of $600.00."
-        " The account still holds 4 ETH-USD at a health of 1.02, and the equity is $880.00"
+        " The account still holds 4 ETH-USD"
     )

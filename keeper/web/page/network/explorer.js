@@ -116,7 +116,7 @@ function auctionCard(auction, id, isAlone) {
 function reachText({ since_ms: since, missed_views: missed, accounts, auctions }) {
   if (since === null) return "This keeper has no final view yet.";
   return [
-    !accounts.length && !auctions.length && "Nothing was found.",
+    !accounts.length && !auctions.length && "Nothing was found. Give a wallet's address in full.",
     `This keeper has the auctions since ${dated(since)}.`,
     missed && `It has missed ${count(missed)} views, whose auctions another keeper can have.`,
     auctions.some((one) => one.liquidation?.payments.length) &&
@@ -128,7 +128,7 @@ function reachText({ since_ms: since, missed_views: missed, accounts, auctions }
 
 function show(result, q) {
   const { id = q, accounts = [], auctions = [], older = null } = result;
-  write($("h2", panel), id);
+  write($("h2", panel), result.error ? "Search" : id);
   write($(".reach", panel), result.error ?? reachText(result));
   // An auction's card stays while its account's figures move, so that its text can be selected.
   const [top, list] = $(".results", panel).children;
@@ -162,7 +162,7 @@ export function refreshSearch() {
 
 $("header form").addEventListener("submit", (event) => {
   event.preventDefault();
-  location.hash = encodeURIComponent(input.value.trim());
+  location.hash = input.value.trim().split("#").pop(); // a shared link may be pasted
 });
 window.addEventListener("hashchange", () => {
   show({ error: "Searching." }, "");
