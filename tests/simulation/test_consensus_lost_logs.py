@@ -214,5 +214,12 @@ def test_a_committee_passes_a_skip_view() -> None:
 @pytest.mark.slow
 def test_seeded_incidents(seed: int) -> None:
     outcome = incident(seed)
-    assert (outcome.has_conflict, outcome.is_halted) == (False, False)
-    assert outcome.needed_command or not outcome.abandoned_blocks
+    assert (outcome.has_conflict, outcome.is_halted) == (False, False), seed
+    assert outcome.needed_command or not outcome.abandoned_blocks, seed
+
+
+@pytest.mark.parametrize("first_seed", range(8, 308, 100))
+@pytest.mark.long
+def test_a_hundred_further_incidents(first_seed: int) -> None:
+    for seed in range(first_seed, first_seed + 100):
+        test_seeded_incidents(seed)
