@@ -5,7 +5,7 @@ import pytest
 from tests.support.figures import figures_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
-MISSED = pytest.mark.xfail(reason="the guard makes 20,376 calls a day, and the goal is 20,000")
+KNOWN_MISSES = {"idle_own_funds": "steady_idle_base"}
 
 
 @pytest.mark.usefixtures("anvil_binary")
@@ -19,8 +19,9 @@ MISSED = pytest.mark.xfail(reason="the guard makes 20,376 calls a day, and the g
         "gas",
         "idle_order",
         "idle_liquidator",
-        pytest.param("idle_own_funds", marks=MISSED),
+        "idle_own_funds",
     ],
 )
 def test_a_story_meets_its_goals(story):
-    assert figures_of("tests.support.faults.steady_prices", story)
+    module = "tests.support.faults.steady_prices"
+    assert figures_of(module, story, known_miss=KNOWN_MISSES.get(story, ""))

@@ -5,12 +5,11 @@ import pytest
 from tests.support.figures import figures_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.long]
-MISSED = pytest.mark.xfail(reason="the trader is told after 11 s, and the goal is 10", strict=False)
+KNOWN_MISSES = {"cancel": "trader_cancellation_told"}
 
 
 @pytest.mark.usefixtures("anvil_binary")
-@pytest.mark.parametrize(
-    "story", ["profit", "cover", pytest.param("cancel", marks=MISSED), "rush", "frozen"]
-)
+@pytest.mark.parametrize("story", ["profit", "cover", "cancel", "rush", "frozen"])
 def test_a_story_meets_its_goals(story):
-    assert figures_of("tests.support.trader_lives.account_stories", story)
+    module = "tests.support.trader_lives.account_stories"
+    assert figures_of(module, story, known_miss=KNOWN_MISSES.get(story, ""))

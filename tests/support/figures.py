@@ -9,6 +9,8 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
+
 from tests.support.shared_data import ROOT
 
 
@@ -38,8 +40,16 @@ def lines_of(module: str, *arguments: object) -> list[Any]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def figures_of(module: str, *arguments: object, prefix: str = "") -> dict[str, float]:
-    """Run a module whose figures must meet their goals. Return them by name, without a prefix."""
+def figures_of(
+    module: str, *arguments: object, prefix: str = "", known_miss: str = ""
+) -> dict[str, float]:
+    """Run a module whose figures must meet their goals. Return them by name, without a prefix.
+
+    If only the figure `known_miss` misses its goal, the test ends as an expected failure.
+    """
     rows = lines_of(module, *arguments)
-    assert [row for row in rows if not row["ok"]] == []
+    missed = [row for row in rows if not row["ok"]]
+    assert [row for row in missed if row["name"] != known_miss] == []
+    if missed:
+        pytest.xfail("{name} is {value:g} {unit}, and the goal is {goal}".format_map(missed[0]))
     return {row["name"].removeprefix(prefix): row["value"] for row in rows}

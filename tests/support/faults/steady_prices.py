@@ -76,9 +76,8 @@ async def _notice_s(story: LocalRescue, world: World, outage: Outage | str, at_s
     return world.elapsed() - at_s
 
 
-async def _outages(name: str, story: LocalRescue, kinds: Sequence[Outage | str]) -> list[bool]:
+async def _outages(name: str, story: LocalRescue, kinds: Sequence[Outage | str]) -> None:
     """Measure how long the guard relies on a bridge that has slowed or failed."""
-    goals = []
     async with built(story) as runner:
         for kind in kinds:
             worst_s = 0.0
@@ -87,24 +86,23 @@ async def _outages(name: str, story: LocalRescue, kinds: Sequence[Outage | str])
                     work = partial(_notice_s, story, runner.world, kind, at_s)
                     worst_s = max(worst_s, _measured(runner, work))
             label = f"steady_notice_{name}_{kind.replace('-', '_')}"
-            goals.append(at_most(label, worst_s, "s", NOTICE_S))
-    return goals
+            at_most(label, worst_s, "s", NOTICE_S)
 
 
-async def cctp_order() -> list[bool]:
+async def cctp_order() -> None:
     """Let Circle's bridge fail under a bridge order."""
-    return await _outages("cctp_order", BridgeOrderRescue(), [*Outage, SILENT])
+    await _outages("cctp_order", BridgeOrderRescue(), [*Outage, SILENT])
 
 
-async def cctp_own_funds() -> list[bool]:
+async def cctp_own_funds() -> None:
     """Let it fail while the funds are the keeper's."""
     kinds = Outage.EXHAUSTED, Outage.PAUSED, SILENT
-    return await _outages("cctp_own_funds", BridgedRescue(), kinds)
+    await _outages("cctp_own_funds", BridgedRescue(), kinds)
 
 
-async def across_order() -> list[bool]:
+async def across_order() -> None:
     """Let Across's service stop answering."""
-    return await _outages("across_order", AcrossOrder(), [SILENT])
+    await _outages("across_order", AcrossOrder(), [SILENT])
 
 
 async def _open_loans(story: AaveLiquidation, ether: int, debts: Sequence[int]) -> list[str]:
@@ -152,11 +150,11 @@ class InterestRace(InterestLiquidation):
         return won
 
 
-async def interest() -> list[bool]:
+async def interest() -> None:
     """Race against a rival for the liquidations that interest causes."""
     async with built(story := InterestRace()) as runner:
         won = _measured(runner, story.race)
-    return [at_least("steady_interest_races_won", won, "liquidations", INTEREST_LOANS)]
+    at_least("steady_interest_races_won", won, "liquidations", INTEREST_LOANS)
 
 
 class CrashOfManyLoans(AaveLiquidation):
@@ -189,12 +187,12 @@ class CrashOfManyLoans(AaveLiquidation):
         return sum(self.health(user) >= 1 for user in self.users)
 
 
-async def gas() -> list[bool]:
+async def gas() -> None:
     """Count the liquidations in a crash that the advised gas pays for."""
     async with built(story := CrashOfManyLoans()) as runner:
         paid = _measured(runner, partial(story.crash, runner.world))
     figure("steady_advised_gas", story.gas_wei / ETHER, "ETH")
-    return [at_least("steady_crash_liquidations_paid", paid, "liquidations", CRASH_LOANS)]
+    at_least("steady_crash_liquidations_paid", paid, "liquidations", CRASH_LOANS)
 
 
 async def _calls_a_day(world: World, services: Sequence[str]) -> list[int]:
@@ -203,18 +201,16 @@ async def _calls_a_day(world: World, services: Sequence[str]) -> list[int]:
     return [24 * sum(len(one.kinds) for one in sent if one.service == name) for name in services]
 
 
-async def _idle(story: Callable[[], Story], limits: Mapping[str, int]) -> list[bool]:
+async def _idle(story: Callable[[], Story], limits: Mapping[str, int]) -> None:
     """Count the calls of an hour without an incident, as calls a day."""
     async with built(story()) as runner:
         _, counts = runner.run_beside_node(partial(_calls_a_day, runner.world, list(limits)))
-    return [
+    for (service, limit), count in zip(limits.items(), counts or (), strict=True):
         at_most(f"steady_idle_{service}", count, "calls a day", limit)
-        for (service, limit), count in zip(limits.items(), counts or (), strict=True)
-    ]
 
 
 GUARD_CALLS = {"base": 20_000, "arbitrum": 3_500}
-PARTS: dict[str, Callable[[], Awaitable[list[bool]]]] = {
+PARTS: dict[str, Callable[[], Awaitable[None]]] = {
     **{part.__name__: part for part in (cctp_order, cctp_own_funds, across_order, interest, gas)},
     "idle_own_funds": partial(_idle, BridgedRescue, GUARD_CALLS),
     "idle_order": partial(_idle, BridgeOrderRescue, GUARD_CALLS),
@@ -222,4 +218,4 @@ PARTS: dict[str, Callable[[], Awaitable[list[bool]]]] = {
 }
 
 if __name__ == "__main__":
-    sys.exit(int(not all(trio.run(PARTS[sys.argv[1]]))))
+    trio.run(PARTS[sys.argv[1]])

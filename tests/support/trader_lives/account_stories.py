@@ -57,7 +57,7 @@ async def _open(life: Life, venue: ChainId, side: str, size: str) -> None:
     assert attempt.state == "completed", attempt
 
 
-async def profit(world: World) -> bool:
+async def profit(world: World) -> None:
     """Hold a long for 28 days, read its profit, close it, and withdraw everything."""
     life = await _trader(world)
     await _open(life, FIRST_VENUE, "long", "10")
@@ -72,10 +72,10 @@ async def profit(world: World) -> bool:
     figure("trader_net_profit_error", abs(position["net_profit_uusd"] - change) / PPM, "USD")
     totals = position["total_profit_uusd"], shown["total_profit_uusd"]
     error = max(abs(total - change) for total in totals) / PPM
-    return at_most("trader_shown_profit_error", error, "USD", 1)
+    at_most("trader_shown_profit_error", error, "USD", 1)
 
 
-async def cover(world: World) -> bool:
+async def cover(world: World) -> None:
     """Let the price rise by 80 % while the member has no gas with which to close a position."""
     life = await _trader(world)
     await _open(life, FIRST_VENUE, "long", "3")
@@ -91,16 +91,13 @@ async def cover(world: World) -> bool:
     outcome, pools = life.checker.outcome, (await life.checker.sealed())["pools"]
     progress("\n".join(outcome.events))
     payable = min(pool["payable_ppm"] for pool in pools) / 10_000
-    goals = (
-        at_most("trader_cover_payable_gain", payable, "%", 90),
-        at_least("trader_cover_healths", outcome.healths, "comparisons", 2),
-        at_most("trader_cover_error", 100 * outcome.health_error, "%", 100 * HEALTH_TOLERANCE),
-        at_most("trader_cover_violations", len(outcome.violations), "", 0),
-    )
-    return all(goals)
+    at_most("trader_cover_payable_gain", payable, "%", 90)
+    at_least("trader_cover_healths", outcome.healths, "comparisons", 2)
+    at_most("trader_cover_error", 100 * outcome.health_error, "%", 100 * HEALTH_TOLERANCE)
+    at_most("trader_cover_violations", len(outcome.violations), "", 0)
 
 
-async def cancel(world: World) -> bool:
+async def cancel(world: World) -> None:
     """Close with a limit of 1 % just before a fall of 2 %, at several phases of the polls."""
     life, delays = await _trader(world), []
     await _open(life, FIRST_VENUE, "long", "3")
@@ -119,10 +116,10 @@ async def cancel(world: World) -> bool:
             attempt = await life.owner.press("trade", market=MARKET, **terms)
         assert attempt.state == "failed", attempt
         delays.append(clock.now() - known_at)
-    return at_most("trader_cancellation_told", max(delays), "s", 10)
+    at_most("trader_cancellation_told", max(delays), "s", 10)
 
 
-async def rush(world: World) -> bool:
+async def rush(world: World) -> None:
     """Order $90,000 of ether and bitcoin five times in a row, with $150,000 of collateral."""
     life = await _trader(world, 150_000)
     markets = MARKET, SECOND_MARKET, MARKET, MARKET, SECOND_MARKET
@@ -133,14 +130,11 @@ async def rush(world: World) -> bool:
     outcome = life.checker.outcome
     progress("\n".join(outcome.events))
     filled = sum("trade" in event and ": completed" in event for event in outcome.events)
-    goals = (
-        at_most("trader_rush_lost_fees", lost / PPM, "USD", 0),
-        at_least("trader_rush_filled", filled, "orders", len(orders)),
-    )
-    return all(goals)
+    at_most("trader_rush_lost_fees", lost / PPM, "USD", 0)
+    at_least("trader_rush_filled", filled, "orders", len(orders))
 
 
-async def frozen(world: World) -> bool:
+async def frozen(world: World) -> None:
     """Let a short of 45 ETH be liquidated in part while its venue's feed is frozen."""
     life = await _trader(world, 35_000)
     await _open(life, FIRST_VENUE, "short", "45")
@@ -155,15 +149,12 @@ async def frozen(world: World) -> bool:
     shown = [one.shown["health_ppm"] / PPM for one, _ in readings]
     figure("trader_frozen_highest_shown_health", max(shown, default=0), "")
     errors = [abs(error) for one, error in readings if error > 0 or not one.is_marked]
-    goals = (
-        at_least("trader_frozen_readings", len(readings), "readings", 1),
-        at_most("trader_frozen_error", 100 * max(errors, default=0), "%", 100 * HEALTH_TOLERANCE),
-        at_most("trader_frozen_violations", len(outcome.violations), "", 0),
-    )
-    return all(goals)
+    at_least("trader_frozen_readings", len(readings), "readings", 1)
+    at_most("trader_frozen_error", 100 * max(errors, default=0), "%", 100 * HEALTH_TOLERANCE)
+    at_most("trader_frozen_violations", len(outcome.violations), "", 0)
 
 
-PARTS: dict[str, tuple[Setting, Callable[[World], Awaitable[bool]]]] = {
+PARTS: dict[str, tuple[Setting, Callable[[World], Awaitable[None]]]] = {
     "profit": (Setting(CURRENT_VERSION, 50_000), profit),
     "cover": (Setting(CURRENT_VERSION, 5_000), cover),
     "cancel": (Setting(CURRENT_VERSION, 50_000, venue_block_s=2), cancel),
@@ -172,4 +163,4 @@ PARTS: dict[str, tuple[Setting, Callable[[World], Awaitable[bool]]]] = {
 }
 
 if __name__ == "__main__":
-    sys.exit(int(not run_in_world(*PARTS[sys.argv[1]])))
+    run_in_world(*PARTS[sys.argv[1]])
