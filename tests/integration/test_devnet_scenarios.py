@@ -95,7 +95,8 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
     forked = Shell(tmp_path)  # for commands whose module `shell` has started in a fresh process
     async with shell.terminal(start, "running in", LIMIT_S) as (devnet, output):
         assert "every assertion holds" in output, output
-        check_liquidations(json.loads((tmp_path / "report.json").read_text()))
+        check_liquidations(report := json.loads((tmp_path / "report.json").read_text()))
+        assert report["orders_ended"]["quoted"] > report["orders_ended"]["other"] == 0
         assert "member" in await forked.types(status)
         assert "Awards" in await shell.types(auctions)
         assert "Snapshot" in await shell.types(show)

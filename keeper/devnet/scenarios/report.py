@@ -15,10 +15,11 @@ from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.contracts import selector, topic
+from keeper.contracts.quotes import LoggedDue
 from keeper.contracts.records.awards import VOIDED_TOPIC
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.ledger import decode as decode_ledger
-from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
+from keeper.contracts.records.perps import DUE_TOPIC, FILLED_TOPIC, ORDERED_TOPIC
 from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.results import (
@@ -30,6 +31,7 @@ from keeper.devnet.results import (
     mean_gas,
     percentiles,
 )
+from keeper.devnet.services.book_server import books_section
 from keeper.devnet.sizing import usual_age_s
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -118,6 +120,7 @@ def make_report(
         "keeper_restarts": record.restarts,
         "tick_to_final_ms": percentiles(tick_to_final(cluster.spec, stores)),
         "order_to_fill_s": percentiles(order_to_fill(venue)),
+        "orders_ended": orders_ended(venue),
         "shock_to_award_s": percentiles(shock_to_award(stores, record)),
         "shock_to_claim_s": percentiles(shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
@@ -125,12 +128,14 @@ def make_report(
         "extra_transactions": extra_transactions(venue),
         "withdrawn_uusd": {"asked": record.withdrawn[0], "got": record.withdrawn[1]},
     }
-    report["failed"] = _failed(report, record)
+    takes_quotes = cluster.spec.contracts_on(venue.spec.id).quotes_orders
+    is_quoting = takes_quotes and bool(books_section(cluster.folder))
+    report["failed"] = _failed(report, record, is_quoting=is_quoting)
     report["ok"] = not report["failed"]
     return report
 
 
-def _failed(report: Mapping[str, Any], record: RunRecord) -> list[str]:
+def _failed(report: Mapping[str, Any], record: RunRecord, *, is_quoting: bool) -> list[str]:
     """Return the assertions that do not hold."""
     checks = {
         "no healthy account was liquidated": report["healthy_touched"] == 0,
@@ -144,6 +149,8 @@ def _failed(report: Mapping[str, Any], record: RunRecord) -> list[str]:
         "withdrawals were paid": report["withdrawn_uusd"]["got"]
         == report["withdrawn_uusd"]["asked"],
     }
+    if is_quoting:  # some orders of a crowd can wait for the feed
+        checks["orders were filled at the members' quote"] = report["orders_ended"]["quoted"] > 0
     if record.shock_s:
         checks["the shock made an account liquidatable"] = report["liquidatable"] > 0
     else:
@@ -217,6 +224,24 @@ def order_to_fill(venue: ChainFacts) -> list[float]:
 
     ordered_s = times(ORDERED_TOPIC)
     return [float(at - ordered_s[order]) for order, at in times(FILLED_TOPIC).items()]
+
+
+def orders_ended(venue: ChainFacts) -> dict[str, int]:
+    """Count the orders that traded at a quote, and all others that have ended.
+
+    The feed's price fills an order only after the last second in which a quote is valid.
+    """
+    expiry = {}
+    for log in venue.events("Perps", DUE_TOPIC):
+        due = LoggedDue.logged(log.data)
+        expiry[log.topics[1], due.number] = due.terms.expiry
+    ended = venue.events("Perps", FILLED_TOPIC)
+    quoted = sum(
+        venue.times[log.block] <= expiry.get((log.topics[1], unsigned(log.data, 0)), 0)
+        for log in ended
+        if unsigned(log.data, 2)  # a cancellation has no size
+    )
+    return {"quoted": quoted, "other": len(ended) - quoted}
 
 
 def shock_to_award(stores: Sequence[StoreFacts], record: RunRecord) -> list[float]:

@@ -87,6 +87,7 @@ LIQUIDATION: Lines = {
     "keeper_restarts": ("Keepers killed and restarted", _number),
     "tick_to_final_ms": ("Time to finalize a view", _percentiles("ms", 0)),
     "order_to_fill_s": ("Order to fill", _percentiles("s")),
+    "orders_ended": ("Orders", _named(_number, quoted="filled at a quote")),
     "shock_to_award_s": ("Price fall to auction award", _percentiles("s")),
     "shock_to_claim_s": ("Price fall to loss paid", _percentiles("s")),
     "gas": ("Mean gas used", _named(_number, execute="liquidation")),

@@ -2,13 +2,17 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from keeper.contracts import selector
 from keeper.contracts.records.awards import EXECUTED_TOPIC
+from keeper.contracts.records.perps import DUE_TOPIC, FILLED_TOPIC
 from keeper.devnet.results import LEAF_USED_TOPIC, ChainFacts, ChainLog
 from keeper.devnet.scenarios.report import (
     UNEXPLAINED,
     RunRecord,
     extra_transactions,
+    orders_ended,
     shock_to_award,
     shock_to_claim,
     tick_to_final,
@@ -45,6 +49,21 @@ def test_a_transfer_before_the_liquidation_does_not_count_as_its_payment():
     ]
     facts = {B: ChainFacts(spec, logs, times={1: 102, 2: 183, 3: 190})}
     assert shock_to_claim(facts, views, RunRecord(100, frozenset({account}), 0, (0, 0))) == [90]
+
+
+@pytest.mark.parametrize(
+    ("filled_s", "size", "quoted"), [(190, 5, 1), (190, -5, 1), (191, 5, 0), (110, 0, 0)]
+)
+def test_only_a_trade_before_the_quotes_expire_counts_as_quoted(filled_s, size, quoted):
+    spec, account = NETWORK.chain(B), b"\1" * 32
+
+    def log(topic, block, *words):
+        data = b"".join(word.to_bytes(32, signed=True) for word in words)
+        return ChainLog(spec.contract("Perps"), (topic, account), data, block, "0xa")
+
+    logs = [log(DUE_TOPIC, 1, 7, 190 << 122), log(FILLED_TOPIC, 2, 7, 0, size, 0, 0)]
+    facts = ChainFacts(spec, logs, times={1: 100, 2: filled_s})
+    assert orders_ended(facts) == {"quoted": quoted, "other": 1 - quoted}
 
 
 def test_the_time_to_finality_leaves_out_the_downtime_of_a_restarted_member():
