@@ -20,7 +20,7 @@ from eth_utils.address import to_checksum_address
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.hex_input import read_bytes
 from keeper.common.text import printable
-from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts import artifact
 from keeper.settings import keys
 from keeper.settings import network as descriptor
@@ -44,6 +44,7 @@ from keeper.trader.connection.waits import waits_on
 from keeper.trader.execution import NOTHING_TO_CLOSE, IntentExecution
 from keeper.trader.history.fills import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.trader.history.profit import ProfitReader
+from keeper.trader.intents.direct_calls import DirectCalls
 from keeper.trader.intents.intent import IntentStep, IntentStore, TraderIntent
 from keeper.trader.intents.order_refunds import escape_order
 from keeper.trader.intents.steps import TradeStep, WithdrawalStep, read_step
@@ -300,31 +301,49 @@ class Client:
         An opening sets the whole position's `stop` and `take`, as `plan_triggers` does later.
         With `preview`, an opening first reports its price and costs to `progress`.
         """
-        listed, units = self._order_terms(market, size, chain, short, close)
-        limit = _limit(listed, units, worst, close=close)
-        prices = arguments.trigger_prices(stop, take)
-        planner, report = self.planner(), self.connection.progress
-        planner.add_order(listed, units, limit, close=close, triggers=prices, force=force)
-        if preview and not close:
-            read = (lambda: planner.statement) if self._check else None
-            report(printable(opening_text(self.connection, listed, units, read)))
-        for note in dict.fromkeys(planner.notes):
-            report(f"warning: {note}" if note in planner.cautions else note)
-        steps = self._run_once(planner.steps, TradeStep, wait=wait)
+
+        def plan() -> list[IntentStep]:
+            listed, units = self._order_terms(market, size, chain, short, close)
+            limit = _limit(listed, units, worst, close=close)
+            prices = arguments.trigger_prices(stop, take)
+            planner, report = self.planner(), self.connection.progress
+            planner.add_order(listed, units, limit, close=close, triggers=prices, force=force)
+            if preview and not close:
+                read = (lambda: planner.statement) if self._check else None
+                report(printable(opening_text(self.connection, listed, units, read)))
+            for note in dict.fromkeys(planner.notes):
+                report(f"warning: {note}" if note in planner.cautions else note)
+            return planner.steps
+
+        call = "order", market, size, chain, short, close, worst, stop, take
+        steps = self._run_direct(call, plan, TradeStep, wait=wait)
         if not (trades := [step.progress.request for step in steps if step.progress.request]):
-            error = refusal("perps: the position changed", listed.chain.id)
+            error = refusal("perps: the position changed", ChainId(steps[0].record.chain))
             error.what = f"the order was not sent: {NOTHING_TO_CLOSE}"
             raise error
         return replace(trades[-1], size=sum(trade.size for trade in trades))
 
-    def _run_once[S](self, records: list[IntentStep], kind: type[S], *, wait: bool) -> list[S]:
-        """Run steps as an intent that is not stored, and return them with their progress."""
-        intent = TraderIntent("", "", records, index=self.connection.index)
-        replace(self._execution(intent), store=None).run(wait=wait)
+    def _run_direct[S](
+        self,
+        call: tuple[object, ...],
+        plan: Callable[[], list[IntentStep]],
+        kind: type[S],
+        *,
+        wait: bool,
+    ) -> list[S]:
+        """Run a call's steps, and return those of one kind with their progress."""
+
+        def execute(intent: TraderIntent, store: IntentStore | None) -> None:
+            replace(self._execution(intent), store=store, is_direct=True).run(wait=wait)
+
+        link = self.connection
+        intent = DirectCalls(self.state_dir / "direct", link.index, link.progress).run(
+            call, plan, execute
+        )
         if intent.state == "completed":
             is_warning = intent.condition == "unprotected"
             self.connection.progress(f"warning: {intent.detail}" if is_warning else intent.detail)
-        return [step for step in map(read_step, records) if isinstance(step, kind)]
+        return [step for step in map(read_step, intent.steps) if isinstance(step, kind)]
 
     def fill(self, *, chain: Chain | None = None) -> str:
         """Fill the account's oldest pending order, and return the transaction's hash."""
@@ -341,17 +360,22 @@ class Client:
         asset = self.connection.token(spec, token)
         receiver = arguments.address(to or self.address)
         check_payment(self.connection, receiver, spec.id)
-        if is_all := arguments.decimal_text(amount).strip().lower() == "all":
-            statement = read_statement(self.connection)
-            if not wait:
-                require_known_debts(statement)
-            units, note = withdrawable(statement, spec.id, asset)
-            if note:
-                self.connection.progress(note)
-        else:
-            units = arguments.token_units(amount, asset)
-        planned = unscheduled_step(spec, asset, units, receiver, is_all=is_all, is_single=True)
-        (step,) = self._run_once([planned.record], WithdrawalStep, wait=wait)
+
+        def plan() -> list[IntentStep]:
+            if is_all := arguments.decimal_text(amount).strip().lower() == "all":
+                statement = read_statement(self.connection)
+                if not wait:
+                    require_known_debts(statement)
+                units, note = withdrawable(statement, spec.id, asset)
+                if note:
+                    self.connection.progress(note)
+            else:
+                units = arguments.token_units(amount, asset)
+            planned = unscheduled_step(spec, asset, units, receiver, is_all=is_all, is_single=True)
+            return [planned.record]
+
+        call = "withdraw", amount, asset.address, spec.id, receiver
+        (step,) = self._run_direct(call, plan, WithdrawalStep, wait=wait)
         assert step.progress.request is not None
         return step.progress.request
 

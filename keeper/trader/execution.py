@@ -76,7 +76,7 @@ class IntentExecution:
     """Runs one intent until it reaches a final state. The caller holds the intent's lock.
 
     With `check`, a step that the margin estimate does not cover is refused before it is sent.
-    Without a `store`, nobody can resume the intent, so a refused step raises its error.
+    `is_direct` marks a call such as `Client.order`, which raises the error of a refused step.
     """
 
     connection: Connection
@@ -86,6 +86,7 @@ class IntentExecution:
     state_dir: Path
     notify: protection.Notification | None = None
     bridges: Callable[[], Sequence[NamedBridge]] = list
+    is_direct: bool = False
     _ahead: list[UnsentOpening] = field(default_factory=list, init=False)
     """The openings of the commands that began before this one."""
     _unsent: ExitStack = field(default_factory=ExitStack, init=False)
@@ -136,7 +137,7 @@ class IntentExecution:
                 if step.record.state in ("planned", "sent"):
                     self._run_step(step, wait=wait or step is not self._steps[-1])
             except (RefusedError, ConfigError) as error:
-                if not self.store or (isinstance(error, ConfigError) and _may_be_sent(step)):
+                if self.is_direct or (isinstance(error, ConfigError) and _may_be_sent(step)):
                     raise
                 self._fail(step, error)
                 return
@@ -236,7 +237,7 @@ class IntentExecution:
                 self._parts(step).run(wait=wait)
                 return
             case TradeStep():
-                if not (wait or self.store):
+                if self.is_direct and not wait:
                     self._send_only(step)
                     return
                 self._trade(step)
@@ -416,7 +417,7 @@ class IntentExecution:
 
     def _refuse_reopening(self, step: TradeStep) -> None:
         """Fail a full close whose plan did not know of an opening that is still to come."""
-        if self.store and self._openings_ahead(step):
+        if not self.is_direct and self._openings_ahead(step):
             connection, chain = self.connection, self.connection.chain(step.record.chain)
             market = perps.read_market(connection, chain, step.terms.market)
             if not read_position(connection, market).filled:

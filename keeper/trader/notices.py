@@ -22,7 +22,8 @@ from keeper.trader.history.fills import HistoryEntry
 NEAR_PPM, RESTORED_PPM = 1_500_000, 1_600_000
 """The health below which the trader is warned, and the one that the warning's remedy restores."""
 SERIES_S = 3_600
-"""Keepers liquidate a position in parts. The parts of so many seconds are told together."""
+"""Keepers liquidate a position in parts. Those of so many seconds are told together, unless the
+trader has added to the position between them."""
 CENT = 10_000
 
 
@@ -99,11 +100,10 @@ def liquidation_text(entries: Sequence[HistoryEntry], state: MarginAccountState 
         return ""
     last = max(liquidations, key=lambda entry: entry.time)
     place = last.chain, last.market
-    parts = [
-        entry
-        for entry in liquidations
-        if (entry.chain, entry.market) == place and entry.time > last.time - SERIES_S
-    ]
+    here = [entry for entry in entries if (entry.chain, entry.market) == place]
+    openings = [entry.time for entry in here if entry.kind == "open"]
+    since = max([last.time - SERIES_S, *(time for time in openings if time < last.time)])
+    parts = [entry for entry in here if entry.kind == "liquidation" and entry.time > since]
     size = sum(abs(part.size or 0) for part in parts)
     amount = f"{format_units(size, last.decimals)} " if all(part.size for part in parts) else ""
     text = f"keepers liquidated {amount}{last.market} on chain {last.chain}"
@@ -118,7 +118,8 @@ def liquidation_text(entries: Sequence[HistoryEntry], state: MarginAccountState 
         result = sum(part.realised_uusd or 0 for part in parts)
         costs.append(f"realised a {'gain' if result > 0 else 'loss'} of {dollars(abs(result))}")
     text += f". That {', and '.join(costs)}" if costs else ""
-    return f"{text}. {_remains_text(last, state)}" if state else text
+    is_reopened = any(time > last.time for time in openings)
+    return f"{text}. {_remains_text(last, state)}" if state and not is_reopened else text
 
 
 def _remains_text(entry: HistoryEntry, state: MarginAccountState) -> str:

@@ -5,6 +5,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from typer.testing import CliRunner
@@ -39,8 +40,8 @@ HOUR_S, EXIT_S = 3_600, 120
 @pytest.fixture(scope="module")
 def folder(anvil_binary, tmp_path_factory):
     folder = tmp_path_factory.mktemp("net")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(trader_chains, "deploy_chain", partial(deploy_chain, hourly=800_000 * USD))
+    with pytest.MonkeyPatch.context() as hourly:
+        hourly.setattr(trader_chains, "deploy_chain", partial(deploy_chain, hourly=800_000 * USD))
         with running_chains(anvil_binary, folder, (HUB, VENUE)):
             yield folder
 
@@ -423,3 +424,18 @@ def test_a_stored_withdrawal_does_not_pay_a_wallet_that_only_another_chain_has_g
     assert ended.state == "failed"
     assert "contract" in ended.detail
     assert net.cash(safe) == 0
+
+
+def test_the_repeat_of_an_interrupted_withdrawal_continues_it_and_a_later_one_is_new(net):
+    net.deposit(50_000)
+    net.skip(HOUR_S)
+    with (
+        patch.object(net.keeper, "work", side_effect=KeyboardInterrupt),
+        suppress(KeyboardInterrupt),
+    ):
+        net.client.withdraw(50, chain=HUB, to=PAYEE)
+    net.keeper.work()
+    assert net.cash() == 50 * USD
+    for paid in (50, 100):
+        net.client.withdraw(50, chain=HUB, to=PAYEE)
+        assert net.cash() == paid * USD

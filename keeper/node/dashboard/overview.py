@@ -60,6 +60,8 @@ ALIVE_S = 1.0
 """The interval of the page's keep-alive events. It loses its green after three missed ones."""
 MAX_ALERTS = 20
 """The alerts that a page lists. The verdict's sentence counts all."""
+READINESS_S = 1.0
+"""While a page asks, the readiness is also checked at this interval between two polls."""
 MAX_POLL_AGE_S = 20.0
 """The age at which the last poll is no longer evidence that the keeper works."""
 PAGE_ROWS = 8
@@ -169,6 +171,7 @@ class Overview:
         self._setup, self._conditions = setup, conditions
         self._polled, self._polls = trio.Event(), Schedule(clock=clock)
         self._clients, self._was_ready = 0, False
+        self._checks = Schedule(clock=clock)
         self._sections: dict[str, bytes] = {}
 
     async def run(self) -> None:
@@ -250,7 +253,10 @@ class Overview:
         return overall_status(active, self._status_sentence(), self._setup())
 
     def verdict_section(self) -> Json[VerdictSection]:
-        """Return the state that every page shows."""
+        """Return the state that every page shows. A lost readiness does not wait for a poll."""
+        is_aged = self._was_ready and self._polls.age_s >= READINESS_S
+        if is_aged and self._checks.start_if_due(READINESS_S):
+            self._was_ready = readiness(self._conditions()).ready
         verdict = self.verdict(self._clock.now())
         return VerdictSection(
             state=verdict.state,

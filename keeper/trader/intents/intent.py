@@ -151,6 +151,11 @@ class IntentStore:
                 remedy="free some disk space; `keeper trade intent status` shows what was done",
             ) from error
 
+    def remove(self, intent_id: str) -> None:
+        """Delete an intent and its lock, which the caller holds."""
+        for suffix in ("json", "lock"):
+            (self._folder / f"{intent_id}.{suffix}").unlink(missing_ok=True)
+
     def ids(self, prefix: str = "") -> list[str]:
         """Return the ids that begin with a prefix."""
         names = (path.stem for path in self._folder.glob("*.json"))

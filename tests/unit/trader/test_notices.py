@@ -60,3 +60,15 @@ def test_the_parts_of_a_liquidation_are_told_together_with_what_remains():
         " 1970-01-02 01:01:00 UTC. That cost a bonus of $100.00, and realised a loss of $600.00."
         " The account still holds 4 ETH-USD"
     )
+
+
+def test_a_liquidation_is_not_told_together_with_an_earlier_or_a_later_position():
+    def entry(time, kind, coins):
+        return HistoryEntry(B, 1, time, "", kind, "ETH-USD", 8, coins * UNIT, 2_000 * E8, 0, 0)
+
+    state = statement_of([cash(900), position(4)]).state
+    entries = [entry(10, "liquidation", -3), entry(20, "open", 5), entry(30, "liquidation", -1)]
+    text = notices.liquidation_text(entries, state)
+    assert text.startswith("keepers liquidated 1 ETH-USD")
+    assert "still holds 4" in text
+    assert "still holds" not in notices.liquidation_text(entries[:2], state)
