@@ -6,6 +6,7 @@ from tests.support.figures import lines_of
 
 FAILED_SEEDS = {
     "small_gain_of_an_emptied_account": "trader_lives --seeds=1798883964 --tidy",
+    "offer_beside_a_one_sided_trigger": "trader_lives --seeds=4",
 }
 """What went wrong → the arguments of `scripts/bench` that replay it."""
 

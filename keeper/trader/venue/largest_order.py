@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 
-from keeper.common.units import PPM, symbol
+from keeper.common.units import PPM, ppm_ceil, symbol
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.figures import RESERVE_MOVE_PPM
@@ -13,6 +13,7 @@ from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue import credit
 from keeper.trader.venue.order_credit import read_credit_use
+from keeper.trader.venue.trigger_outlook import TriggerOutlook
 
 
 def pool_room(connection: Connection, market: Market, side: int) -> int | None:
@@ -41,6 +42,7 @@ def largest_opening(
     """Return the largest size to open on a side, after a close of `closed` in the same market.
 
     The size still fits if the price moves by `RESERVE_MOVE_PPM` while its credit is requested.
+    No trigger at another venue can then leave it to be liquidated, for which an order is refused.
 
     Raises:
         RefusedError: the account's equity is unknown.
@@ -56,15 +58,24 @@ def largest_opening(
     use = read_credit_use(connection, market, closed, statement.state.pending)
     lost = credit.unseen_loss(connection, market.chain)
 
-    def is_short(size: int) -> bool:
+    outlook = TriggerOutlook.of(statement)
+    earlier = outlook.dangers()
+    outlook = outlook.after_trade(market, side * closed) if closed else outlook
+
+    def is_refused(size: int) -> bool:
         limit = use.after(market, size, RESERVE_MOVE_PPM) + lost
-        return bool(statement.shortfall(others | {place: limit}))
+        if statement.shortfall(others | {place: limit}):
+            return True
+        if not outlook.triggers:
+            return False
+        after = outlook.after_trade(market, side * ppm_ceil(size, PPM + RESERVE_MOVE_PPM))
+        return any(one.is_one_sided and one not in earlier for one in after.dangers())
 
     bound = market.size_for(max(0, statement.state.equity_uusd) * PPM // market.initial_ppm)
     if (room := pool_room(connection, market, side)) is not None:
         bound = min(bound, room * (PPM - RESERVE_MOVE_PPM) // PPM)
     step = max(1, bound // PPM)  # `range` cannot hold every size of a token with 18 decimals
-    return rounded_size(step * bisect_left(range(step, bound + 1, step), True, key=is_short))
+    return rounded_size(step * bisect_left(range(step, bound + 1, step), True, key=is_refused))
 
 
 def rounded_size(size: int) -> int:
