@@ -336,10 +336,7 @@ class Client:
         def execute(intent: TraderIntent, store: IntentStore | None) -> None:
             replace(self._execution(intent), store=store, is_direct=True).run(wait=wait)
 
-        link = self.connection
-        intent = DirectCalls(self.state_dir / "direct", link.index, link.progress).run(
-            call, plan, execute
-        )
+        intent = DirectCalls(self.state_dir / "direct", self.connection).run(call, plan, execute)
         if intent.state == "completed":
             is_warning = intent.condition == "unprotected"
             self.connection.progress(f"warning: {intent.detail}" if is_warning else intent.detail)

@@ -386,7 +386,7 @@ class IntentExecution:
         return self._is_behind_orders(step) and not self._size_left(step)
 
     def _send_only(self, step: TradeStep) -> None:
-        if not self._is_empty(step):
+        if not (step.progress.request or self._is_empty(step)):
             self._place(step, renew=False)
 
     def _observe_trade(self, step: TradeStep) -> None:
