@@ -23,9 +23,9 @@ from keeper.snapshot.quotes.pricing import ViewPricing
 
 SAMPLES_PER_PERIOD = 64
 """At 16 minutes to finality, a sample is then within about 8 s of every moment."""
-EXCHANGES_WAIT_S = 60
-"""While members report exchanges that give no price, the feeds replace them only after this long.
-A leader can leave out one member's report, and in a crash the feeds briefly lag beyond the band."""
+EXCHANGES_WAIT_S = 10
+"""A leader can leave out one member's exchanges, so a sample of the feeds waits this long for the
+next leader. A longer wait would let a member choose a sample's time."""
 MAX_SAMPLES = 256
 """Every view encodes them. A finality stall of hours drops every second one."""
 
@@ -41,7 +41,7 @@ def sampled(context: Context, chain: ChainId, history: PriceHistory) -> PriceHis
         quoted = pricing.market(chain, market)
         middle_e8 = quoted.middle_price() if quoted else 0
         wait_s = EXCHANGES_WAIT_S if quoted and quoted.bid_e8 and not middle_e8 else 0
-        is_due = not samples or now >= samples[-1][0] + max(interval_s, wait_s)
+        is_due = not samples or now >= samples[-1][0] + interval_s + wait_s
         if is_due and not price.stale and not context.is_disputed(market):
             samples = (*samples, (now, middle_e8 or price.price_e8))
         if samples:
