@@ -17,7 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.timing.clock import CLOCK
 from keeper.contracts import topic
 from keeper.trader.connection.errors import RefusedError
-from keeper.trader.connection.session import Connection
+from keeper.trader.connection.session import Connection, hex_of
 from keeper.trader.intents.intent import IntentStep, IntentStore, TraderIntent
 from keeper.trader.intents.steps import TradeStep, WithdrawalStep, read_step
 from keeper.transactions.sessions.session_sender import REPORT_S
@@ -93,7 +93,8 @@ class DirectCalls:
             contract, event = chain.vault, topic("Vault", "WithdrawRequested")
         first = request.block if request else step.progress.from_block or 0
         logs = connection.watch(chain.id, contract, (event, connection.account), first)()
-        transactions = {"0x" + log.transaction.hex() for log in logs}
+        # A request's payment or cancellation has the same event, with an amount of 0.
+        transactions = {hex_of(log.transaction) for log in logs if any(log.data[:32])}
         return bool(transactions - {request.transaction}) if request else len(transactions) > 1
 
     @staticmethod
