@@ -9,11 +9,12 @@ import outcome
 import trio
 from greenlet import getcurrent, greenlet
 
+from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.transactions.sessions.session import Session
 from tests.support.faults import clock
 from tests.support.faults.blocking import InlineExecutor, in_loop
-from tests.support.in_process import output_of
+from tests.support.in_process import attempt
 
 
 class _Command(greenlet):  # type: ignore[misc]
@@ -72,5 +73,9 @@ async def run[T](work: Callable[[], T], wakes_at: Callable[[], float] = float) -
 
 
 async def keeper(line: str) -> str:
-    """Run a `keeper` command, and return its output."""
-    return await output_of(line, run)
+    """Run a `keeper` command, and return its output. A refusal is raised, as by the client."""
+    ended = await attempt(line, run)
+    if ended.status and (refusal := ended.notes.partition("error: ")[2]):
+        raise LocalError(refusal.strip())
+    assert not ended.status, f"keeper {line}\n{ended.text}"
+    return ended.output
