@@ -97,7 +97,8 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
     with pytest.raises(RefusedError, match=r"unsettled losses and fees need .* at most 1,99"):
         client.withdraw(2_000, chain=HUB)
     paid = client.withdraw("all", chain=HUB)
-    assert 1_991 * USD < paid.amount < 1_995 * USD  # the last fees and 0.1 % stay
+    # The fees of $6.20 stay, and a reserve of $3 until the close is final.
+    assert paid.amount == pytest.approx(1_990_800_000, abs=USD // 10)
     state = client.show()
     assert (len(keeper.credits), state.venues[0].credit_uusd) == (1, 0)
     assert state.balances[0].wallet == 8_000 * USD + paid.amount

@@ -1,5 +1,6 @@
 """The client's previews and own fills with the quotes of keepers, at real venues."""
 
+import csv
 import json
 import time
 
@@ -130,7 +131,8 @@ def test_the_client_sends_a_quote_that_members_leave(asking, net, answers, monke
     assert asking.order("ETH-USD", 2, chain=VENUE).price_e8 == 3_001 * ETH
     (entry,) = asking.history().entries
     assert (entry.is_quoted, entry.fee_uusd) == (True, 3_001_000)  # it has kept the fill fee
-    assert asking.history().csv().endswith(",quoted\n")
+    rows = csv.DictReader(asking.history().csv().splitlines())
+    assert [row["pricing"] for row in rows if row["kind"] == "open"] == ["quoted"]
 
 
 def test_a_keeper_cannot_make_the_owner_pay_for_a_quote_that_fails(asking, net, answers):
