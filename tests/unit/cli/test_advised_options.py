@@ -28,7 +28,6 @@ NOT_ADVISED = {
         "`without_advice` removes that clause."
     ),
     r"policy signal: policies.data.parsing.day_first": "The command replaces that message.",
-    r"devnet up: keeper.trader": "A scenario gives its own clients their arguments.",
     r"(devnet \w+|init): keeper.settings.config.load": "It loads a home that Flowkeeper created.",
     r"guard rehearse: keeper.guard.setup.(signing.(page|requests)|text)": "It shows no page.",
     r"network approve lift: .*Governor.send": "A member sends its own vote.",

@@ -31,6 +31,9 @@ class OldChain:
     def head(self, _):
         return Head(self.height, 0)
 
+    def events_head(self, _, head):
+        return head
+
     def seldom(self, _, read):
         return read()
 
