@@ -73,7 +73,9 @@ async def route_collateral(
     Raises:
         ConfigError: no route delivers the amount while the account is safe.
     """
-    target, where, deposit_ppm = request.target, str(offers), request.deposit_ppm
+    target = request.target
+    where = str(offers)
+    deposit_ppm = request.deposit_ppm
     required, seconds = _amount_and_deadline(
         state, request.account, target, request.amount, request.health_ppm
     )

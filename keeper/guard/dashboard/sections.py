@@ -427,7 +427,8 @@ class GuardDashboard:
         facts += [sentence(_limit_text(status))] if state else []
         urgency, label = URGENCY[status.protection.state], status.protection.state.value
         if liquidation := self._liquidation_of(status):
-            urgency, label = Urgency.SOON, "possibly " * (_UNCERTAIN in liquidation) + LIQUIDATED
+            urgency = Urgency.SOON
+            label = f"possibly {LIQUIDATED}" if _UNCERTAIN in liquidation else LIQUIDATED
         elif urgency is Urgency.FINE and _is_repaid(status):
             urgency, label = Urgency.INFO, "no debt"
         reason = liquidation or in_words(status.protection.reason)

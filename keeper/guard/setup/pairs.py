@@ -243,7 +243,8 @@ def _find(guard: GuardContext, running: Guard, text: str) -> FoundLeg:
 
 def _joined(running: Guard, named: Sequence[FoundLeg]) -> tuple[list[FoundLeg], list[HedgeGroup]]:
     """Add the legs, unless they are closed, of the groups that share a leg with the named ones."""
-    legs, replaced = {found.identity: found for found in named}, []
+    legs = {found.identity: found for found in named}
+    replaced = []
     if len(legs) < len(named):
         raise ConfigError("a leg is named twice", remedy="name coins as VENUE/spot:SYMBOL")
     for group in (status.group for status in running.hedging.statuses):
@@ -373,7 +374,8 @@ async def group_rows(running: Guard) -> list[dict[str, Any]]:
     """Return the state of each group, as `keeper guard pairs --json` prints it."""
     rows = []
     for status in running.hedging.statuses:
-        group, closing = status.group, status.group.id in running.hedging.slices
+        group = status.group
+        closing = group.id in running.hedging.slices
         accounts = (running.status_of(leg.account) for leg in group.legs)
         errors = "; ".join(dict.fromkeys(each.error for each in accounts if each and each.error))
         sizes = (size_text(leg.size, group.asset_of(leg)) for leg in group.legs)

@@ -10,7 +10,8 @@ def liquidation_text(uusd: int, price: int) -> str:
     """Return what the execution of an award has earned, after its auction price."""
     if not (uusd or price):
         return "A liquidation closed nothing, so it earned no bonus and cost no price."
-    verb, amount = "Paid" if uusd < 0 else "Earned", truncated_dollars(abs(uusd))
+    verb = "Paid" if uusd < 0 else "Earned"
+    amount = truncated_dollars(abs(uusd))
     return f"{verb} {amount} for a liquidation, after a price of {dollars(price)}."
 
 
