@@ -29,7 +29,8 @@ def served(client, quote=None, age_s=0, **changes):
     """Return a keeper's answer. Buyers have just traded $1,000,000, which costs the next 10 bp."""
     row = QuotedMarket(VENUE, "ETH-USD", True, 3_009 * ETH, 3_010 * ETH, 10**6 * USD, 0, 10**15)
     network = "0x" + client.connection.spec.id.hex()
-    return NetworkQuotes(network, int(time.time()) - age_s, [row.json() | changes], quote).json()
+    answer = NetworkQuotes(network, 0, [row.json() | changes], quote).json()
+    return answer | {"time": lambda: int(time.time()) - age_s}
 
 
 def voted_quote(client, keeper, dollars):

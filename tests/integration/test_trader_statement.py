@@ -1,6 +1,7 @@
 """An account's statement at real venues, with keepers that are honest, old, absent or lying."""
 
 import json
+import operator
 import time
 from dataclasses import replace
 
@@ -28,8 +29,10 @@ from keeper.snapshot.queries.objects import (
 from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader import Client
 from keeper.trader.account import newest as account_reads
-from keeper.trader.account import unpaid_gains
+from keeper.trader.account import rates, unpaid_gains
 from keeper.trader.account.final_state import read_final
+from keeper.trader.account.keepers import answers as keeper_answers
+from keeper.trader.account.keepers import quotes as keeper_quotes
 from keeper.trader.account.newest import read_newest
 from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.session import ContractCall
@@ -45,14 +48,20 @@ BITCOIN = 31_600
 
 
 @pytest.fixture
-def answers():
-    """Serve each entry of a dictionary as the `/account` of the keeper at `url/KEY`."""
+def answers(monkeypatch):
+    """Serve each entry of a dictionary as every answer of the keeper at `url/KEY`.
+
+    A busy machine must not make a keeper late or stale. So the client waits long, and a function
+    in an entry is called for each request.
+    """
+    for module in (keeper_answers, keeper_quotes, rates):
+        monkeypatch.setattr(module, "TIMEOUT_S", 60)
     served = {}
 
     class Handler(QuietHandler):
         def do_GET(self):
             answer = served.get(self.path.split("/")[1])
-            body = json.dumps(answer).encode()
+            body = json.dumps(answer, default=operator.call).encode()
             self.send_response(200 if answer else 404)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
