@@ -62,6 +62,11 @@ class ChosenReport(NamedTuple):
     left_out: int = 0
 
 
+def report_limit(members: int) -> int:
+    """Return the bytes that one member's report may have in a committee of this size."""
+    return min(MAX_REPORT_BYTES, COMMITTEE_BYTES // members)
+
+
 def member_report(
     setting: EpochSetting, snapshot: Snapshot, events: Iterable[RecentEvents], tick: int
 ) -> ChosenReport:
@@ -83,7 +88,7 @@ def member_report(
     agreed = agreed_in(snapshot.state.rules).facts
     if not agreed and not any(recent.logs for recent in chains.values()):
         return ChosenReport()
-    limit = min(MAX_REPORT_BYTES, COMMITTEE_BYTES // len(setting.members))
+    limit = report_limit(len(setting.members))
     amounts = _dust_amounts(setting, snapshot)
     confirmed = _confirmed(setting, snapshot, chains, amounts)
     values = {key: _value_uusd(setting, snapshot, key, fact) for key, fact in confirmed.items()}
