@@ -8,7 +8,6 @@ import logging
 import os
 import warnings
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.hex_input import read_bytes
 from keeper.common.text import printable
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
@@ -131,9 +130,10 @@ class Client:
             api=api or descriptor.listed_api(network_file(network)),
             state_dir=folder,
         )
+        self._warn: Callable[[str], object] = progress or warnings.warn
         if secret is not None:
             self.connection.signer, self.connection.wallet = Signer(secret), None
-            self.connection.pending = pending_transactions(folder, progress or warnings.warn)
+            self.connection.pending = pending_transactions(folder, self._warn)
         self.state_dir = folder
         self.standby = Standby(self.connection, self.api, folder)
         chains = [chain.id for chain in spec.chains]
@@ -183,11 +183,8 @@ class Client:
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
         """Return the newest trades and movements of tokens, and the totals of the profit."""
         history = self._profit.with_movements(self._history.read(limit), limit)
-        state = None
-        if any(entry.kind == "liquidation" for entry in history.entries):
-            with suppress(FlowkeeperError):
-                state = self._profit.recent_statement().state
-        return replace(history, liquidation=liquidation_text(history.entries, state))
+        text = liquidation_text(history.entries, lambda: self._profit.recent_statement().state)
+        return replace(history, liquidation=text)
 
     def through(self, connection: Connection) -> "Client":
         """Return a client of the same account that reads through another connection."""
@@ -315,8 +312,8 @@ class Client:
                 report(f"warning: {note}" if note in planner.cautions else note)
             return planner.steps
 
-        call = "order", market, size, chain, short, close, worst, stop, take
-        steps = self._run_direct(call, plan, TradeStep, wait=wait)
+        call = "order", market, size, self._venue(chain).id, short, close, worst, stop, take
+        steps = self._run_direct(call, plan, TradeStep, wait=wait, is_close=close)
         if not (trades := [step.progress.request for step in steps if step.progress.request]):
             error = refusal("perps: the position changed", ChainId(steps[0].record.chain))
             error.what = f"the order was not sent: {NOTHING_TO_CLOSE}"
@@ -330,13 +327,15 @@ class Client:
         kind: type[S],
         *,
         wait: bool,
+        is_close: bool = False,
     ) -> list[S]:
         """Run a call's steps, and return those of one kind with their progress."""
 
         def execute(intent: TraderIntent, store: IntentStore | None) -> None:
             replace(self._execution(intent), store=store, is_direct=True).run(wait=wait)
 
-        intent = DirectCalls(self.state_dir / "direct", self.connection).run(call, plan, execute)
+        calls = DirectCalls(self.state_dir / "direct", self.connection, self._warn, is_close)
+        intent = calls.run(call, plan, execute)
         if intent.state == "completed":
             is_warning = intent.condition == "unprotected"
             self.connection.progress(f"warning: {intent.detail}" if is_warning else intent.detail)

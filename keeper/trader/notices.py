@@ -3,8 +3,7 @@
 The page and the commands print these sentences as they are.
 """
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 
 from keeper.common.amounts import dollars, dollars_down, format_units
 from keeper.common.errors import FlowkeeperError
@@ -77,23 +76,25 @@ def debt_warning(statement: Statement) -> str:
 
 
 def deposit_warning(connection: Connection, token: Token, amount: int) -> str:
-    """Say what a debt takes of a deposit, if the account has one."""
-    with suppress(FlowkeeperError):  # another chain's outage must not prevent a deposit
+    """Say what a debt takes of a deposit, if the account has one or that is unknown."""
+    try:
         statement = read_statement(connection, with_requests=False)
-        if debt := debt_uusd(statement):
-            value = (
-                amount * statement.newest.prices.get(token.asset, 0) // 10 ** (token.decimals + 2)
-            )
-            rest = f"about {dollars_down(value - debt)}" if value > debt else "nothing"
-            return f"{_owes(debt)}. Keepers take that from this deposit, and {rest} of it remains"
-    return ""
+    except FlowkeeperError as error:  # another chain's outage must not prevent a deposit
+        return f"it is unknown whether keepers take a debt from this deposit: {error}"
+    if not (debt := debt_uusd(statement)):
+        return ""
+    value = amount * statement.newest.prices.get(token.asset, 0) // 10 ** (token.decimals + 2)
+    rest = f"about {dollars_down(value - debt)}" if value > debt else "nothing"
+    return f"{_owes(debt)}. Keepers take that from this deposit, and {rest} of it remains"
 
 
 def _owes(debt: int) -> str:
     return f"the account owes {dollars(debt)}, because its losses have exceeded its collateral"
 
 
-def liquidation_text(entries: Sequence[HistoryEntry], state: MarginAccountState | None) -> str:
+def liquidation_text(
+    entries: Sequence[HistoryEntry], read: Callable[[], MarginAccountState]
+) -> str:
     """Give the size and cost of the last liquidation among entries, and what remains today."""
     liquidations = [entry for entry in entries if entry.kind == "liquidation"]
     if not liquidations:
@@ -118,8 +119,12 @@ def liquidation_text(entries: Sequence[HistoryEntry], state: MarginAccountState 
         result = sum(part.realised_uusd or 0 for part in parts)
         costs.append(f"realised a {'gain' if result > 0 else 'loss'} of {dollars(abs(result))}")
     text += f". That {', and '.join(costs)}" if costs else ""
-    is_reopened = any(time > last.time for time in openings)
-    return f"{text}. {_remains_text(last, state)}" if state and not is_reopened else text
+    if any(time > last.time for time in openings):
+        return text
+    try:
+        return f"{text}. {_remains_text(last, read())}"
+    except FlowkeeperError as error:
+        return f"{text}. It is unknown what remains there: {error}"
 
 
 def _remains_text(entry: HistoryEntry, state: MarginAccountState) -> str:

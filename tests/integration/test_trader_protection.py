@@ -180,7 +180,8 @@ def test_a_protection_reports_the_open_side_and_closes_it(net, monkeypatch, term
     assert statuses[-1][0] == ("unconfirmed" if terms == REDUCES else "protected")  # no keepers
     assert titles == ["Hedge is open", *["Positions reduced"] * closes]
     assert "above the level" not in statuses[-1][1]
-    assert ("this command has closed the other" in statuses[2][1]) is closes
+    for _, detail in statuses[2:]:  # also the outcome says why a healthy position was reduced
+        assert ("this command has closed the other" in detail) is closes
     assert sizes(client) == {OTHER_VENUE: -E8 if closes else -3 * E8}
 
 

@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from keeper.common.errors import LocalError
 from keeper.trader import StillPendingError
 from keeper.trader.connection import session
 from tests.integration.test_trader_positions import VENUE, anvil_binary, folder, net, sizes
@@ -70,9 +71,22 @@ def test_the_same_close_of_a_position_that_was_opened_again_is_new(trader):
     assert trader.ether() == 0
 
 
-def test_a_disk_without_room_for_the_intent_blocks_no_close(trader):
+def test_a_repeat_in_another_spelling_continues_the_order(trader):
+    trader.interrupt(worst=3_100)
+    trader.client.order("eth-usd", "1.0", chain=str(VENUE), worst="$3,100.00")
+    assert trader.ether() == 1
+
+
+@pytest.mark.parametrize("write", ["replace_file", "lock_file"])
+def test_a_full_disk_refuses_an_opening_and_a_withdrawal_and_warns_of_a_close(trader, write):
     trader.order()
     full = OSError(errno.ENOSPC, "No space left on device")
-    with patch("keeper.trader.intents.intent.replace_file", side_effect=full):
-        trader.order(close=True)
+    with patch(f"keeper.trader.intents.intent.{write}", side_effect=full):
+        for call in (trader.order, lambda: trader.client.withdraw(1, chain=VENUE)):
+            with pytest.raises(LocalError, match="No space left"):
+                call()
+        assert trader.ether() == 1
+        with pytest.warns(UserWarning, match="a repeat of it is sent again") as warnings:
+            trader.order(close=True)
+    assert len(warnings) == 1
     assert trader.ether() == 0

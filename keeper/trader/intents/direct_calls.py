@@ -6,12 +6,18 @@ its arguments. These intents are not listed, because nobody resumes them by id.
 
 The same words can also mean a new order, for example a close of a position that was opened again.
 So an intent is continued only while its order or request is the account's last one there.
+
+On a full disk, an opening or a withdrawal is refused, because its repeat would act twice. A close
+is sent with a warning: it must always be possible, and it never exceeds the position.
 """
 
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from errno import EDQUOT, ENOSPC
+from functools import cache
 from pathlib import Path
 
+from keeper.common.amounts import parse_number
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.timing.clock import CLOCK
@@ -22,21 +28,34 @@ from keeper.trader.intents.intent import IntentStep, IntentStore, TraderIntent
 from keeper.trader.intents.steps import TradeStep, WithdrawalStep, read_step
 from keeper.transactions.sessions.session_sender import REPORT_S
 
+UNRECORDED = (
+    "warning: this command cannot be recorded, so a repeat of it is sent again; if it is"
+    " interrupted, look at `keeper trade account show` first"
+)
+_REMEDY = "free some disk space, and repeat the command"
 
-class _CallStore(IntentStore):
-    """Its intents' `created` is the time of their last change. A full disk must block no close."""
+
+class DirectCalls(IntentStore):
+    """The unreported calls of one margin account. `created` is the time of their last change."""
+
+    def __init__(
+        self, folder: Path, connection: Connection, warn: Callable[[str], object], is_close: bool
+    ) -> None:
+        super().__init__(folder)
+        self._connection = connection
+        self._warn = cache(warn)  # it warns once
+        self._is_close = is_close
 
     def save(self, intent: TraderIntent) -> None:
+        """Write an intent, or warn if it is a close that cannot be written."""
         intent.created = CLOCK.unix_s()
-        with suppress(LocalError):
+        try:
             super().save(intent)
-
-
-class DirectCalls:
-    """The unreported calls of one margin account."""
-
-    def __init__(self, folder: Path, connection: Connection) -> None:
-        self._store, self._connection = _CallStore(folder), connection
+        except LocalError as error:
+            if not self._is_close:
+                error.remedy = _REMEDY
+                raise
+            self._warn(UNRECORDED)
 
     def run(
         self,
@@ -46,12 +65,20 @@ class DirectCalls:
     ) -> TraderIntent:
         """Continue the interrupted intent of a call's arguments, or else plan and run a new one."""
         index = self._connection.index
-        name = keccak(" ".join(map(str, (index, *call))).lower().encode())[:6].hex()
+        name = keccak(" ".join(map(_canonical, (index, *call))).encode())[:6].hex()
         with ExitStack() as stack:
             store = None
-            with suppress(OSError):  # a wallet signs without a writable folder
+            try:
                 # The same call in a process that still runs is a second order, and no repeat.
-                store = self._store if stack.enter_context(self._store.lock(name)) else None
+                store = self if stack.enter_context(self.lock(name)) else None
+            except OSError as error:  # a wallet signs without a writable folder
+                if error.errno in (ENOSPC, EDQUOT) and not self._is_close:
+                    raise LocalError(
+                        f"cannot record the command: {error.strerror}",
+                        where=str(self._folder),
+                        remedy=_REMEDY,
+                    ) from error
+                self._warn(UNRECORDED)
             intent = self._interrupted(name) if store else None
             if intent:
                 self._connection.progress("continuing the same command, which was interrupted")
@@ -63,16 +90,17 @@ class DirectCalls:
                 raise
             except BaseException:
                 if store and intent:
-                    store.save(intent)  # the hour for a repeat begins now
+                    with suppress(LocalError):
+                        self.save(intent)  # the hour for a repeat begins now
                 raise
             self._forget(name, store)
             return intent
 
     def _interrupted(self, name: str) -> TraderIntent | None:
         """Return a recent intent that may have sent the account's last order or request."""
-        if not self._store.ids(name):
+        if not self.ids(name):
             return None
-        intent = self._store.load(name)
+        intent = self.load(name)
         sent = [
             step
             for step in map(read_step, intent.steps)
@@ -101,3 +129,10 @@ class DirectCalls:
     def _forget(name: str, store: IntentStore | None) -> None:
         if store:
             store.remove(name)
+
+
+def _canonical(argument: object) -> str:
+    """Return one text for all spellings of an argument, such as `1`, `1.0` and `$1`."""
+    text = str(argument).strip().lower()
+    number = parse_number(text.removeprefix("$"))
+    return text if number is None else str(number.normalize())

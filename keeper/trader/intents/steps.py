@@ -283,6 +283,7 @@ class MonitorProgress(StepProgress, kw_only=True):
         reached: the limit that the price has reached.
         is_filled: whether the close at that limit was filled.
         exit: how the position has ended.
+        hedge: why the open side of a hedge was last closed.
         watched_at: the unix time of the last reading of the account.
         gap, missed: the last time without readings, and the last one with a limit in it.
     """
@@ -298,6 +299,7 @@ class MonitorProgress(StepProgress, kw_only=True):
     reached: str | None = None
     is_filled: bool | None = None
     exit: str | None = None
+    hedge: str | None = None
     watched_at: int | None = None
     gap: str | None = None
     missed: str | None = None

@@ -29,8 +29,6 @@ class HedgeCheck:
     text: str = ""
     announced: tuple[BlockRef, ...] = ()
     problem: str = ""
-    closed: str = ""
-    """A description of the closes that this check has made."""
 
 
 class HedgeWatch:
@@ -61,7 +59,7 @@ class HedgeWatch:
             return HedgeCheck(problem=text) if closes and is_settled else HedgeCheck(text)
         self._is_intact = is_settled and not sides
         self._blocks = {chain: head.number for chain, head in inputs.heads.items()}
-        texts, announced, problems, closed = [], [], [], []
+        texts, announced, problems = [], [], []
         for side in sides:
             open_s = now - self._first_seen.setdefault(
                 side.closed_in, earlier.get(side.closed_in, now)
@@ -71,14 +69,13 @@ class HedgeWatch:
             problem = ""
             if closes and not is_closing and open_s >= CONFIRM_S:
                 if not (problem := self._close(side, inputs, now)):
-                    closed.append(f"{_cause_text(side)}, and this command has closed the other")
+                    text = f"{_cause_text(side)}, and this command has closed the other"
+                    self._step.progress.hedge = text
                     continue
                 problems.append(f"the other side of the hedge is not closed: {problem}")
             texts.append(side.text(closes=bool(closes) and not problem))
             announced += [] if is_closing else [side.closed_in]
-        return HedgeCheck(
-            "; ".join(texts), tuple(announced), "; ".join(problems), "; ".join(closed)
-        )
+        return HedgeCheck("; ".join(texts), tuple(announced), "; ".join(problems))
 
     def _close(self, side: UnhedgedSide, inputs: Statement, now: float) -> str:
         """Close the unhedged size if a new reading agrees, and return why that was not done."""

@@ -155,7 +155,6 @@ def monitor(
         is_above_level = terms.floor_ppm > PPM and not doubts
         detail = f"the health is above the level; {summary}" if is_above_level else summary
         detail = f"{closing}; {summary}" if closing else detail
-        detail = f"{hedge.closed}; {detail}" if hedge.closed else detail
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
         detail += f"; {hedge.text}" if error and hedge.text else ""
         detail += f"; {progress.exit}" if error and progress.exit else ""
@@ -204,7 +203,7 @@ def _lag(inputs: Statement, began: int) -> str:
 
 def _summary(progress: MonitorProgress, error: str, doubt: str) -> str:
     parts = [f"NOT CONFIRMED: {doubt}"] if doubt else []
-    parts += [progress.exit] if progress.exit else []
+    parts += filter(None, (progress.exit, progress.hedge))
     parts.append(f"deposited {dollars(progress.deposited_uusd)}; reductions: {progress.reductions}")
     parts += [progress.gap] if progress.gap and progress.gap not in doubt else []
     if progress.unprotected_checks and not error:

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.common.errors import UnreachableError
 from keeper.settings.network import Token
 from keeper.trader import HistoryEntry, notices
 from keeper.trader.page.forms import read_number
@@ -55,7 +56,7 @@ def test_the_parts_of_a_liquidation_are_told_together_with_what_remains():
 
     state = statement_of([cash(900), position(4)]).state
     entries = part(90_060, 1, 1_700), part(90_000, 3, 1_900), part(0, 9, 2_500)
-    assert notices.liquidation_text(entries, state) == (
+    assert notices.liquidation_text(entries, lambda: state) == (
         f"keepers liquidated 4 ETH-USD on chain {B} at an average of $1,850.00 on"
         " 1970-01-02 01:01:00 UTC. That cost a bonus of $100.00, and realised a loss of $600.00."
         " The account still holds 4 ETH-USD"
@@ -68,7 +69,25 @@ def test_a_liquidation_is_not_told_together_with_an_earlier_or_a_later_position(
 
     state = statement_of([cash(900), position(4)]).state
     entries = [entry(10, "liquidation", -3), entry(20, "open", 5), entry(30, "liquidation", -1)]
-    text = notices.liquidation_text(entries, state)
+    text = notices.liquidation_text(entries, lambda: state)
     assert text.startswith("keepers liquidated 1 ETH-USD")
     assert "still holds 4" in text
-    assert "still holds" not in notices.liquidation_text(entries[:2], state)
+    assert "still holds" not in notices.liquidation_text(entries[:2], lambda: state)
+
+
+def unreadable(*_, **__):
+    raise UnreachableError("the endpoint is down")
+
+
+def test_a_deposit_says_that_a_debt_is_unknown_while_a_chain_cannot_be_read(monkeypatch):
+    monkeypatch.setattr(notices, "read_statement", unreadable)
+    text = notices.deposit_warning(None, Token(USDC, b"", 6), USD)
+    assert text.startswith("it is unknown whether keepers take a debt from this deposit")
+    assert "the endpoint is down" in text
+
+
+def test_a_liquidation_says_why_the_rest_of_its_position_is_unknown():
+    entry = HistoryEntry(B, 1, 10, "", "liquidation", "ETH-USD", 8, -UNIT, 2_000 * E8, 0, 0)
+    text = notices.liquidation_text([entry], unreadable)
+    assert text.startswith("keepers liquidated 1 ETH-USD")
+    assert "It is unknown what remains there: the endpoint is down" in text
