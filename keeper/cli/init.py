@@ -26,7 +26,6 @@ from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_CO
 from keeper.common.errors import ConfigError
 from keeper.common.storage.files import read_password
 from keeper.common.units import ChainId
-from keeper.guard.chain_names import chain_id, chain_names
 from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
@@ -35,6 +34,7 @@ from keeper.settings.encryption_key import remember_public_key
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.addresses import remember_addresses
 from keeper.transactions.signing.key_derivation import role_address
+from keeper.venues.chain_names import chain_id, chain_names
 from p2p.identity import peer_id_text
 
 app = typer.Typer()

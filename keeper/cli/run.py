@@ -33,12 +33,12 @@ from keeper.settings import config, keys, network
 from keeper.settings.api_keys import encrypt_api_keys
 from keeper.settings.encryption_key import remember_public_key
 from keeper.settings.home import check_addresses
-from keeper.standalone.node import StandaloneNode
-from keeper.standalone.services import register_services
+from keeper.standalone.services import register_when_used
 from keeper.transactions.signing.addresses import remember_addresses
 
 if TYPE_CHECKING:
     from keeper.network.node import Node
+    from keeper.standalone.node import StandaloneNode
 
 app = typer.Typer()
 log = structlog.get_logger(__name__)
@@ -150,7 +150,9 @@ def run(
         opener = None if record is None else FlightRecordFiles(record, stack).open
         build: Callable[[config.Config], Node | StandaloneNode]
         if spec is None:
-            build = partial(StandaloneNode, keys=own_keys)
+            from keeper.standalone import node as standalone  # it loads the guard
+
+            build = partial(standalone.StandaloneNode, keys=own_keys)
         else:
             check_addresses(settings.p2p, str(settings.home / "keeper.toml"))
             from keeper.network import node as member  # a standalone keeper never loads libp2p
@@ -161,7 +163,7 @@ def run(
                 keys=own_keys,
                 kdf_cost=kdf_cost,
                 record=opener,
-                register_services=register_services,
+                register_services=register_when_used,
             )
         tune_garbage_collector()
 

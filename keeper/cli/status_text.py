@@ -10,8 +10,6 @@ from typing import Any
 
 from keeper.common.amounts import truncated_dollars
 from keeper.common.formatting import chain_name, count, sentence
-from keeper.guard.protection_state import ProtectionState
-from keeper.liquidator.dashboard import venue_summary
 from keeper.settings.config import policy_modes_text
 
 E8_PER_UUSD = 100
@@ -27,9 +25,10 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
     for name, item in value.items():
         match name:
             case "desks":
-                yield from (
-                    (f"venue {venue['venue']}", sentence(venue_summary(venue))) for venue in item
-                )
+                for venue in item:
+                    from keeper.liquidator.dashboard import venue_summary  # only for a liquidator
+
+                    yield f"venue {venue['venue']}", sentence(venue_summary(venue))
             case "policies":
                 yield "policies", policy_modes_text(item)
             case "policy_status":
@@ -182,12 +181,12 @@ def policy_text(policy: Mapping[str, Any]) -> str:
 
 def guard_text(account: Mapping[str, Any]) -> str:
     """Describe a guarded position's health and the guard's pending ("open") and planned actions."""
-    protection = account.get("protection", ProtectionState.PROTECTED)
+    protection = account.get("protection", "protected")
     says = account["says"]
-    if protection != ProtectionState.PROTECTED:
+    if protection != "protected":
         says = f"{protection}: {account['reason']}"
     texts = [text for text in (*account["open"], says) if text]
-    if account["trouble"] and protection != ProtectionState.UNKNOWN:
+    if account["trouble"] and protection != "unknown":
         texts.append(account["trouble"])
     return f"{account['venue']}: " + " ".join(sentence(text) for text in texts)
 

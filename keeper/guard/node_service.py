@@ -57,7 +57,7 @@ class GuardService:
             "served": self._served_rows,
         }
         services.sections.append(self.dashboard)
-        services.accounts.append(self.dashboard)
+        services.accounts.insert(0, self.dashboard)  # the operator's own accounts come first
         services.sentences.append(self.dashboard.status_sentence)
         services.setup_steps.append(self._setup_steps)
         services.after_outage.append(self.guard.journal.store_unsaved)

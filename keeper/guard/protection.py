@@ -16,13 +16,23 @@ from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import NOT_SIMULATED, AccountState, RescueProgress
-from keeper.guard.protection_state import ProtectionState as ProtectionState
 from keeper.guard.rescue import RescueMethod
 from keeper.venues.loans.gas_reserve import GasNeed
 from keeper.venues.loans.position import REPAID_PPM, Position
 
 STALE_S = 15
 """The age at which a reading no longer counts: three missed readings."""
+
+
+class ProtectionState(StrEnum):
+    """The states of a guarded account. Only PROTECTED is shown as green."""
+
+    PROTECTED = "protected"
+    DEGRADED = "degraded"
+    RESCUING = "rescuing"
+    OVERDUE = "overdue"
+    UNPROTECTED = "unprotected"
+    UNKNOWN = "unknown"
 
 
 class ConcernKind(StrEnum):

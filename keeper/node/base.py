@@ -69,7 +69,7 @@ class BaseNode(ABC):
         self.loop_lag = LoopLagMonitor(self.metrics)
         self.restarter = Restarter()
         self.monitor = Monitor()
-        self.services = Services()
+        self.services = Services(reporters=self.monitor.reporters)
         # The dashboard's last poll is recent enough for the heartbeat, which saves CPU time.
         self.heartbeat = HeartbeatSender(
             config.notify.heartbeat, partial(self.monitor.health, POLL_S + 1)
@@ -84,10 +84,8 @@ class BaseNode(ABC):
             self._notifier = Notifier(config.notify, self.metrics)
             self.policies = PolicyDashboard(config, self.store, keys.address, self.metrics)
             self._compose()
+            self.monitor.reporters[:0] = (self, *self._reporters())
             self.monitor.reporters += (
-                self,
-                *self._reporters(),
-                *self.services.reporters,
                 self.policies,
                 Disk(config.home),
                 self.restarter,
@@ -181,19 +179,18 @@ class BaseNode(ABC):
     ) -> None:
         """Build the dashboard. It lists the services' accounts before `accounts`."""
         services = self.services
-        sentences = (
-            *services.sentences,
-            self.dashboard.status_sentence,
-            self.policies.status_sentence,
-        )
+        services.sections[:0] = (self.dashboard, *sources)
+        services.sections.append(self.policies)
+        services.accounts += accounts
+        sentences = (self.dashboard.status_sentence, self.policies.status_sentence)
         self.overview = Overview(
             self.dashboard.name,
             self.keys.address,
             self._events,
             self.monitor.conditions,
-            (self.dashboard, *sources, *services.sections, self.policies),
-            (*services.accounts, *accounts),
-            lambda: "".join(sentence() for sentence in sentences),
+            services.sections,
+            services.accounts,
+            lambda: "".join(sentence() for sentence in (*services.sentences, *sentences)),
             self._notifier,
             self.metrics,
             subject=subject,

@@ -50,7 +50,11 @@ class ServiceHost:
 
 @dataclass(slots=True)
 class Services:
-    """What the services have registered with a node."""
+    """What the services have registered with a node.
+
+    A service may register while the node runs. So the node's monitor and dashboard use `reporters`,
+    `sections` and `accounts` themselves, with the node's own entries added, and never a copy.
+    """
 
     tasks: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     reporters: list[Reporter] = field(default_factory=list)
@@ -75,10 +79,10 @@ class Services:
         """Return the dashboard's table of venues."""
         return [row for rows in self.venues for row in rows()]
 
-    async def run(self) -> None:
-        """Run the tasks until cancelled."""
+    async def run(self, first: int = 0) -> None:
+        """Run the tasks from the index `first` on, until cancelled."""
         async with trio.open_nursery() as nursery:
-            for task in self.tasks:
+            for task in self.tasks[first:]:
                 nursery.start_soon(task)
 
     def close(self) -> None:

@@ -1,12 +1,29 @@
-"""Add the guard and the liquidators to a node, and name the accounts from which they send."""
+"""Add the guard and the liquidators to a node, and name the accounts from which they send.
 
+Most members of a network use neither, so this module imports their code only where it is needed.
+"""
+
+from contextlib import closing
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+import trio
+
+from keeper.bridges.settings import bridges_of_home
+from keeper.common.errors import StoreBlockedError, StoreError
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
-from keeper.guard.node_service import GuardService
-from keeper.guard.wiring import has_guarded_accounts
-from keeper.liquidator.node_service import LiquidatorService
 from keeper.node.services import ServiceHost, Services
 from keeper.settings.config import Config
 from keeper.transactions.request import SenderRole
+
+if TYPE_CHECKING:
+    from keeper.guard.node_service import GuardService
+    from keeper.liquidator.node_service import LiquidatorService
+
+POLL_S = 1.0
+"""How often a member without a guard checks whether a command has added an account."""
 
 
 def register_services(
@@ -17,11 +34,54 @@ def register_services(
     Raises:
         ConfigError: a setting of either cannot be used.
     """
+    from keeper.guard.node_service import GuardService
+    from keeper.liquidator.node_service import LiquidatorService
+
     guarding = GuardService(host, searches_loans=searches_loans)
     guarding.register(services)
     liquidating = LiquidatorService(host, lambda: guarding.guard.owners, guarding.guard.wake)
     liquidating.register(services)
     return guarding, liquidating
+
+
+def register_when_used(host: ServiceHost, services: Services) -> None:
+    """Register both services now if the home uses one, and otherwise when it gets an account.
+
+    Raises:
+        ConfigError: a setting of either cannot be used.
+    """
+    config = host.config
+    if config.venues or config.guard.serve_published or _guard_has_work(config):
+        register_services(host, services)
+    else:
+        bridges_of_home(config)  # a wrong section must fail the start, and not the running member
+        services.tasks.append(partial(_run_from_first_account, host, services))
+
+
+async def _run_from_first_account(host: ServiceHost, services: Services) -> None:
+    while not _guard_has_work(host.config):  # noqa: ASYNC110 another process adds it
+        await trio.sleep(POLL_S)
+    for package in ("guard", "liquidator"):  # loading them here would hold up the consensus
+        await trio.to_thread.run_sync(import_module, f"keeper.{package}.node_service")
+    running = len(services.tasks)
+    register_services(host, services)
+    await services.run(first=running)
+
+
+def _guard_has_work(config: Config) -> bool:
+    """Return whether `guard.db` has an account, or an open rescue of one that was removed."""
+    path = config.home / "guard.db"
+    work = "SELECT 1 FROM guard_ward UNION ALL SELECT 1 FROM guard_rescue WHERE open LIMIT 1"
+    if not path.exists():
+        return False
+    try:
+        with closing(Store(path, read_only=True)) as store:
+            has_tables = store.read("SELECT 1 FROM sqlite_master WHERE name = 'guard_ward'")
+            return bool(has_tables and store.read(work))
+    except StoreBlockedError:  # a command is creating it, or the disk is full
+        return False
+    except StoreError:  # the guard opens it for writing, and recovers it or reports the damage
+        return True
 
 
 def liquidator_chains(config: Config) -> set[ChainId]:
@@ -35,6 +95,8 @@ def sender_roles(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
 
     The guard sends from `SETTLEMENT`, which comes first, and the liquidator sends from `URGENT`.
     """
+    from keeper.guard.wiring import has_guarded_accounts
+
     if not has_guarded_accounts(config):
         return (SenderRole.URGENT,)
     liquidates = chain in liquidator_chains(config)

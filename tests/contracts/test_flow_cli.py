@@ -30,7 +30,6 @@ from keeper.contracts.records.pool import Lender, PoolShares, pool_requests
 from keeper.flows import certified_state, planning
 from keeper.flows.order_file import read_order
 from keeper.flows.terms import read_flow
-from keeper.guard.chain_names import chain_id
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
@@ -38,6 +37,7 @@ from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import Connection, MinedTransaction
 from keeper.transactions.calls import BatchCall
+from keeper.venues.chain_names import chain_id
 from tests.support.contracts import (
     E8,
     ETH_USD,

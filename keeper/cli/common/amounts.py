@@ -9,7 +9,7 @@ from keeper.common.amounts import parse_number
 from keeper.common.amounts import parse_units as parse_units
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.guard.chain_names import chain_id, chain_names
+from keeper.venues.chain_names import chain_id, chain_names
 
 
 def percent_number(text: str) -> Decimal | None:

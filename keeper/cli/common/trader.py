@@ -20,11 +20,11 @@ from keeper.cli.common.options import Api as Api
 from keeper.cli.common.output import Home, Index
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
-from keeper.guard.chain_names import chain_names
 from keeper.settings import config
 from keeper.settings.network import listed_api
 from keeper.trader import Client
 from keeper.trader.connection.session import Connection, Wallet
+from keeper.venues.chain_names import chain_names
 
 Network = Annotated[
     Path | None,

@@ -26,9 +26,9 @@ from keeper.cli.policy.options import (
     user_errors,
 )
 from keeper.cli.policy.orders import FeeOption, FillingOption, HomeOption, OrdersOption
-from keeper.guard.chain_names import chain_id
 from keeper.node.policy_runtime.versions import SourceWatch, VersionStore
 from keeper.settings import config
+from keeper.venues.chain_names import chain_id
 from policies.api import USD, Kind
 from policies.backtest.costs import CHAINS, GWEI
 from policies.backtest.network_terms import FINALITY_S, bond_value

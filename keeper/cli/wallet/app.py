@@ -25,7 +25,6 @@ from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.storage.files import read_password
-from keeper.guard.chain_names import unread_text
 from keeper.network.claims import KeeperClaim
 from keeper.settings import config, keys
 from keeper.standalone.holdings import (
@@ -38,6 +37,7 @@ from keeper.standalone.holdings import (
 from keeper.transactions.signing.accounts import account_of
 from keeper.transactions.signing.addresses import account_addresses
 from keeper.transactions.signing.key_derivation import role_key
+from keeper.venues.chain_names import unread_text
 
 app = typer.Typer(no_args_is_help=True, help="Show, withdraw and export the keeper's own funds.")
 

@@ -30,7 +30,6 @@ from keeper.cli.wallet.claims import (
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId
-from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
 from keeper.network.claims import ClaimKind
 from keeper.node.wallet_token import NATIVE
@@ -49,6 +48,7 @@ from keeper.standalone.withdrawal import (
     withdrawal_call,
 )
 from keeper.transactions.signing.accounts import account_of, sender_for
+from keeper.venues.chain_names import unread_text
 
 
 @asynchronous

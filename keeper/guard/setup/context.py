@@ -18,7 +18,6 @@ from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, symbol_text
-from keeper.guard.chain_names import unread_text
 from keeper.guard.inspection import inspect
 from keeper.guard.loans.lending import LendingChain
 from keeper.guard.margin.directory import exchange_section
@@ -32,6 +31,7 @@ from keeper.settings import config
 from keeper.transactions.request import SenderRole
 from keeper.transactions.sessions.session import Session
 from keeper.transactions.signing.addresses import account_addresses
+from keeper.venues.chain_names import unread_text
 from keeper.venues.deployments import (
     known_deployments,
     qualified_section_name,

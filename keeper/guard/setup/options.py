@@ -6,8 +6,8 @@ from keeper.common.amounts import may_have_thousands_point, parse_number
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import ratio
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.guard.chain_names import chain_id
 from keeper.guard.rescue import AUTO, GuardSettings
+from keeper.venues.chain_names import chain_id
 
 DEFAULT_FLOOR, DEFAULT_TARGET, DEFAULT_DAILY_LIMIT = "1", "1.5", "10000"
 

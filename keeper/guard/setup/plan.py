@@ -13,7 +13,6 @@ from msgspec import structs
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name, round_up
 from keeper.common.units import PPM, USD, ChainId, ceil_div
-from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
 from keeper.guard.orders.model import (
     ANY_HEALTH,
@@ -34,6 +33,7 @@ from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup.intent import AUTO_FUNDS
 from keeper.guard.setup.routes import OrderRoute
+from keeper.venues.chain_names import chain_id
 from keeper.venues.loans.position import REPAID_PPM, Position, TokenPosition, find_token
 from keeper.venues.loans.search import unsearched
 

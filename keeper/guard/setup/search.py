@@ -17,7 +17,6 @@ from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, USD, ChainId
-from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, find_funds
 from keeper.guard.discovery.loans import find_loans
 from keeper.guard.history import usage_of
@@ -36,6 +35,7 @@ from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.setup.swap_routes import kept_debts
 from keeper.guard.store import UNCANCELLED, GuardStore, OrderKey
+from keeper.venues.chain_names import chain_id
 from keeper.venues.loans.position import Position
 from keeper.venues.loans.protocols import BUILT_IN
 from keeper.venues.loans.search import noting, unsearched

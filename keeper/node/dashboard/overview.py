@@ -156,11 +156,9 @@ class Overview:
         setup: Callable[[], Sequence[Remedy]] = tuple,
     ) -> None:
         self._name, self._address, self._event_log = name, address, event_log
-        self.sources, self._accounts, self._status_sentence = (
-            list(sources),
-            accounts,
-            status_sentence,
-        )
+        self.sources = sources
+        self._accounts = accounts
+        self._status_sentence = status_sentence
         self._notifier, self._clock, self._subject = notifier, clock, subject
         self._gauge = (metrics or Metrics()).gauge(
             "keeper_trouble", "1 for each active alert.", ("kind", "about")

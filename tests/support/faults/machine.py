@@ -12,7 +12,7 @@ import sqlite3
 import traceback
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -22,11 +22,13 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.network.node import Node
 from keeper.node import supervisor
 from keeper.settings import config, keys, network
-from keeper.standalone.node import StandaloneNode
-from keeper.standalone.services import register_services
+from keeper.standalone.services import register_when_used
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.faults import clock
 from tests.support.faults.forks import PROCESS
+
+if TYPE_CHECKING:
+    from keeper.standalone.node import StandaloneNode
 
 RESTART_S = 2.0
 """A service manager restarts a process after this time."""
@@ -36,13 +38,15 @@ _WRITES = ("INSERT", "UPDATE", "DELETE", "CREATE", "REPLACE")
 def node_of(settings: config.Config, own_keys: keys.Keys) -> Node | StandaloneNode:
     """Assemble a node as `keeper run` does."""
     if settings.standalone:
+        from keeper.standalone.node import StandaloneNode  # a member does not load the guard
+
         return StandaloneNode(settings, own_keys)
     return Node(
         settings,
         network.load(settings.network_file),
         own_keys,
         TEST_KDF_COST,
-        register_services=register_services,
+        register_services=register_when_used,
     )
 
 

@@ -12,9 +12,9 @@ from keeper.cli.common import passwords
 from keeper.cli.devnet import app as devnet
 from keeper.cli.venue import app as venue
 from keeper.common.errors import ConfigError
-from keeper.guard.chain_names import chain_id
 from keeper.settings import keys
 from keeper.venues import deployments
+from keeper.venues.chain_names import chain_id
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.commands import invoke
 

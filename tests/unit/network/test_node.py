@@ -10,17 +10,18 @@ import trio.testing
 
 from keeper.common.units import symbol
 from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.wiring import open_store
 from keeper.network.node import Node, native_price
 from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
-from keeper.standalone.services import register_services
+from keeper.standalone.services import register_when_used
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.models.clearing import NETWORK, A, B
 
 PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 
 
-async def test_a_guarded_account_that_cannot_be_read_fails_the_readiness(tmp_path):
+async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_unread(tmp_path):
     file = tmp_path / "network.json"
     file.write_text(json.dumps(PLAIN.to_json()))
     urls = {chain.id: ("http://127.0.0.1:9",) for chain in PLAIN.chains}
@@ -29,22 +30,25 @@ async def test_a_guarded_account_that_cannot_be_read_fails_the_readiness(tmp_pat
         mode="live", p2p_port=4001, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
     settings = config.load(tmp_path / "home")
-    registered = []
-    node = Node(
-        settings,
-        network.load(settings.network_file),
-        keys,
-        TEST_KDF_COST,
-        register_services=lambda *node_parts: registered.extend(register_services(*node_parts)),
-    )
-    with closing(node.store), closing(node.services):
-        assert "guard" not in dict(node.status.health().reasons)
-        account = GuardedAccount(bytes(20), "removed", GuardSettings(10**6, 0, 10**6))
-        registered[0].guard.watch([account])
-        assert "guard" in dict(node.status.health().reasons)
+    spec = network.load(settings.network_file)
+    open_store(settings).close()  # earlier releases left every member an empty guard.db
+    node = Node(settings, spec, keys, TEST_KDF_COST, register_services=register_when_used)
+    with closing(node.store), closing(node.services), trio.fail_after(60):
         async with trio.open_nursery() as nursery:  # the recorder closes its file when it ends
             nursery.start_soon(node.recorder.run)
+            nursery.start_soon(node.services.run)
             await trio.testing.wait_all_tasks_blocked()
+            assert "guard" not in dict(node.status.health().reasons)
+            assert not node.services.status
+            with closing(open_store(settings)) as store:  # as `keeper guard add` does
+                limits = GuardSettings(10**6, 0, 10**6)
+                store.save_account(GuardedAccount(bytes(20), "removed", limits))
+            while not node.services.rows("guards"):  # noqa: ASYNC110 the node polls
+                await trio.sleep(0.05)
+            assert "guard" in dict(node.status.health().reasons)
+            sections = node.overview.sections(0)
+            assert sections["positions"]["title"] == "My positions"
+            assert "guard" in sections
             nursery.cancel_scope.cancel()
 
 

@@ -1,9 +1,14 @@
-"""A standalone keeper loads the parts that its configuration uses, at the start, and no others."""
+"""A keeper loads the parts that its configuration uses, at the start, and no others."""
 
+import json
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
+
+from keeper.settings.parameters import Parameters
+from tests.support.models.clearing import NETWORK, A, B
 
 BUILD = """
 import sys
@@ -34,6 +39,38 @@ for liquidate in (False, True):
     node.store.close()
     print("loaded:", *sys.modules)
 """
+MEMBER = """
+import sys
+from pathlib import Path
+
+import trio
+
+import keeper.cli.run
+import keeper.cli.status
+from keeper.network.node import Node
+from keeper.settings import config, home, network
+
+folder, endpoints = Path(sys.argv[1]), dict.fromkeys(map(int, sys.argv[2:]), ("http://127.0.0.1:1",))
+cost = keeper.cli.run.TEST_KDF_COST
+keys = home.create(
+    folder / "home", folder / "network.json", endpoints, "secret", mode="live", p2p_port=4001,
+    http_port=9640, work=cost,
+)
+settings = config.load(folder / "home")
+node = Node(
+    settings, network.load(settings.network_file), keys, cost,
+    register_services=keeper.cli.run.register_when_used,
+)
+
+async def idle():
+    with trio.move_on_after(0.1):
+        await node.services.run()
+    node.overview.poll(0)
+    node.overview.sections(0)
+
+trio.run(idle)
+print(*sys.modules)
+"""
 UNUSED = {
     "keeper.bridges.across", "keeper.bridges.ccip", "keeper.bridges.hyperlane",
     "keeper.chain.light_client", "keeper.devnet", "keeper.flows", "keeper.guard.portfolio.sources",
@@ -55,6 +92,16 @@ def test_a_keeper_loads_only_its_configured_parts(tmp_path):
     )
     assert guard & (UNUSED | GUARD | LIQUIDATOR) == GUARD
     assert liquidator & (UNUSED | GUARD | LIQUIDATOR) == GUARD | LIQUIDATOR
+
+
+@pytest.mark.slow
+def test_a_member_without_accounts_and_venues_loads_neither_guard_nor_liquidator(tmp_path):
+    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
+    (tmp_path / "network.json").write_text(json.dumps(spec.to_json()))
+    command = [sys.executable, "-c", MEMBER, str(tmp_path), str(A), str(B)]
+    loaded = subprocess.check_output(command, text=True).split()
+    assert "keeper.network.node" in loaded
+    assert not [name for name in loaded if name.startswith(("keeper.guard", "keeper.liquidator"))]
 
 
 @pytest.mark.slow

@@ -48,13 +48,13 @@ from keeper.flows.order_file import (
     within_s,
 )
 from keeper.flows.terms import read_token
-from keeper.guard.chain_names import chain_id
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.trader.connection.receiver import check_order_payment, check_payment
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.plans.planner import Planner
 from keeper.trader.plans.transfers import order_fee_note
 from keeper.trader.vault.settler import open_call
+from keeper.venues.chain_names import chain_id
 
 app = typer.Typer(no_args_is_help=True, help="State an outcome across chains, and track it.")
 

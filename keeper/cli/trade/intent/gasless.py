@@ -29,11 +29,11 @@ from keeper.flows.order_file import (
     read_order,
     settler_of,
 )
-from keeper.guard.chain_names import chain_id
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.trader.connection.receiver import check_order_payment
 from keeper.trader.connection.session import ContractCall
+from keeper.venues.chain_names import chain_id
 
 _INTEGER_FIELDS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
 _BYTES_FIELDS = ("origin_settler", "user", "order_data", "order_data_type")
