@@ -11,7 +11,7 @@ from keeper.guard.dashboard.alerts import remedy_of
 from keeper.guard.inspection import inspect
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.venue import KeyCheck, MarginVenue
-from keeper.guard.protection import ProtectionState, while_stopped
+from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.review import review_once
@@ -84,9 +84,13 @@ def grade_account(
 ) -> Finding:
     """Grade one account. A keeper that only observes or is not started yet gets only a warning."""
     state = status.protection.state
-    protection = status.protection if running else while_stopped(status.protection)
-    name = f"{short(status.account.owner)} at {status.venue_name}"
-    text = f"{name} is {protection.state.value}: {protection.reason}"
+    protection = status.protection
+    shown = status if running else status.while_stopped()
+    text = f"{short(status.account.owner)} at {status.venue_name} is {shown.label}: {shown.reason}"
+    if status.liquidation:
+        return warning(
+            "guard", text, "Check the account, and what the guard did: keeper guard history"
+        )
     if running and state is ProtectionState.PROTECTED:
         return ok("guard", text)
     steps = [step for concern in protection.concerns for step in concern.remedies]

@@ -53,7 +53,7 @@ class GuardService:
             services.tasks.append(self._serve_published_orders)
         services.reporters.append(self.dashboard)
         services.status |= {
-            "guards": lambda: [*self.dashboard.status_rows()],
+            "guards": lambda: [*self.guard.status()],
             "served": self._served_rows,
         }
         services.sections.append(self.dashboard)

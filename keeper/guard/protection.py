@@ -144,14 +144,6 @@ def while_starting(protection: AccountProtection) -> AccountProtection:
     )  # fmt: skip
 
 
-def while_stopped(protection: AccountProtection) -> AccountProtection:
-    """Return an account's protection while its keeper is not running, so no rescue advances."""
-    if protection.state in (ProtectionState.UNPROTECTED, ProtectionState.UNKNOWN):
-        return protection
-    reason = f"no keeper is running in this home; with `keeper run`, {protection.reason}"
-    return replace(protection, state=ProtectionState.UNPROTECTED, reason=reason)
-
-
 def assess(
     account: PlannedAccount,
     decision: AccountPlan,

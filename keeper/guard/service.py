@@ -4,7 +4,7 @@ Each venue has its own loop and trio task, so an unreachable one delays no other
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 
 import trio
@@ -87,6 +87,10 @@ class Guard:
     def sends(self) -> bool:
         """Whether the rescues of any account are sent."""
         return any(map(self._state.sends, self._state.records.values()))
+
+    def use_history(self, liquidation_of: Callable[[AccountStatus], str]) -> None:
+        """Take each status's `liquidation` from the keeper's history, which outlasts a restart."""
+        self._state.liquidation_of = liquidation_of
 
     def reload(self) -> None:
         """Load the changes that commands made to the accounts."""

@@ -1,7 +1,7 @@
 """Hold what the guard knows about all accounts, and plan for them together."""
 
 from collections import defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Protocol
 
@@ -69,6 +69,7 @@ class GuardState:
         self.feeds: list[VenueFeed] = []
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
+        self.liquidation_of: Callable[[AccountStatus], str] = lambda _: ""
 
     def sends(self, record: AccountRecord) -> bool:
         """Return whether an account's rescues are sent."""
@@ -153,4 +154,6 @@ class GuardState:
             status = status.advised(self.advice.get(record.account.key))
         for concern in dict.fromkeys(order_concerns(status)):
             status = replace(status, protection=status.protection.with_concern(concern))
+        if liquidation := self.liquidation_of(status):
+            status = replace(status, liquidation=liquidation)
         return status

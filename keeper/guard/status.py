@@ -19,6 +19,7 @@ from keeper.venues.loans.gas_reserve import GasNeed
 
 FALLS_PPM = (100_000, 200_000, 300_000)
 """The price falls that `keeper guard explain` and the dashboard show."""
+LIQUIDATED = "liquidated"
 MAX_SHOWN_UUSD = 10**15
 """An unlimited allowance is shown as a billion dollars, which every JSON reader holds exactly."""
 
@@ -55,7 +56,8 @@ class AccountStatus:
 
     `error` is why the account cannot be read now, and `fault` is the network failure behind it.
     `gas` is what a rescue needs on each chain. With `orders_only`, the keeper is in shadow mode,
-    and executes the account's signed orders.
+    and executes the account's signed orders. `liquidation` describes a liquidation that people are
+    shown in place of "protected".
     """
 
     account: GuardedAccount
@@ -68,6 +70,25 @@ class AccountStatus:
     orders: tuple[SignedOrderStatus, ...] = ()
     advice: OrderAdvice | None = None
     orders_only: bool = False
+    liquidation: str = ""
+
+    @property
+    def label(self) -> str:
+        """The state that every report shows."""
+        return LIQUIDATED if self.liquidation else self.protection.state.value
+
+    @property
+    def reason(self) -> str:
+        """The clause that explains `label`."""
+        return self.liquidation or self.protection.reason
+
+    def while_stopped(self) -> AccountStatus:
+        """Return the status while no keeper is running, so no rescue advances."""
+        if self.protection.state in (ProtectionState.UNPROTECTED, ProtectionState.UNKNOWN):
+            return self
+        reason = f"no keeper is running in this home; with `keeper run`, {self.protection.reason}"
+        protection = replace(self.protection, state=ProtectionState.UNPROTECTED, reason=reason)
+        return replace(self, protection=protection)
 
     def advised(self, advice: OrderAdvice | None) -> AccountStatus:
         """Return the status with the advice on its orders."""
@@ -140,8 +161,8 @@ def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> Json[Guard
         advice=state.advice if state else "",
         open=list(pending),
         error=status.error,
-        protection=protection.state.value,
-        reason=protection.reason,
+        protection=status.label,
+        reason=status.reason,
         covered_fall_ppm=protection.covered_fall_ppm,
         sudden_fall_ppm=protection.sudden_fall_ppm,
         limit_left_uusd=left,
@@ -165,15 +186,19 @@ def _order_row(order: SignedOrderStatus) -> Json[OrderRow]:
 def as_reported(status: AccountStatus, keeper_status: Any) -> AccountStatus:
     """Return a command's own reading, unless the running keeper's /status knows of a failure.
 
-    Only the running keeper knows that its endpoints fail, or why a transaction is not sent.
+    Only the running keeper knows that its endpoints fail, why a transaction is not sent, or that
+    the account was liquidated.
     """
     rows = keeper_status.get("guards", ()) if isinstance(keeper_status, dict) else ()
     name = "0x" + status.account.owner.hex(), status.account.venue
     for row in rows:
+        if (row["account"], row["venue"]) != name:
+            continue
         state = row.get("protection")
-        if (row["account"], row["venue"]) == name and (
-            state == ProtectionState.OVERDUE
-            or (state == ProtectionState.UNKNOWN and row["trouble"])
+        if state == LIQUIDATED and status.protection.state is ProtectionState.PROTECTED:
+            return replace(status, liquidation=row["reason"])
+        if state == ProtectionState.OVERDUE or (
+            state == ProtectionState.UNKNOWN and row["trouble"]
         ):
             reason = f"the running keeper reports that {row['reason']}"
             protection = replace(status.protection, state=ProtectionState(state), reason=reason)
@@ -213,13 +238,13 @@ class GuardMetrics:
         self.rescues = metrics.counter(
             "keeper_guard_rescues_total", "Rescues by method and by outcome.", ("way", "end")
         )
-        self._shown: dict[bytes, ProtectionState] = {}
+        self._shown: dict[bytes, str] = {}
         self._with_orders: set[tuple[str, str]] = set()
 
     def update(self, statuses: Iterable[AccountStatus]) -> None:
         """Set the gauges of some accounts."""
         for status in statuses:
-            labels, state = _labels(status.account), status.protection.state
+            labels, state = _labels(status.account), status.label
             if status.planned is not None:
                 self._health.labels(*labels).set(status.planned.state.health_ppm / PPM)
             self._covered.labels(*labels).set(status.protection.covered_fall_ppm / PPM)
@@ -230,10 +255,10 @@ class GuardMetrics:
             else:
                 self._remove_orders(labels)
             previous = self._shown.get(status.account.key)
-            if previous is not state:
+            if previous != state:
                 if previous is not None:
-                    self._state.remove(*labels, previous.value)
-                self._state.labels(*labels, state.value).set(1)
+                    self._state.remove(*labels, previous)
+                self._state.labels(*labels, state).set(1)
                 self._shown[status.account.key] = state
 
     def _remove_orders(self, labels: tuple[str, str]) -> None:
@@ -247,7 +272,7 @@ class GuardMetrics:
         labels, state = _labels(account), self._shown.pop(account.key, None)
         self._remove_orders(labels)
         if state is not None:
-            self._state.remove(*labels, state.value)
+            self._state.remove(*labels, state)
             self._covered.remove(*labels)
             with suppress(KeyError):
                 self._health.remove(*labels)

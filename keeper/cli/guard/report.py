@@ -35,7 +35,6 @@ from keeper.guard.protection import (
     coverage_text,
     move_text,
     rising_token,
-    while_stopped,
 )
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
@@ -116,9 +115,8 @@ def explanation(
     planned, decision, account = status.planned, status.decision, status.account
     assert planned is not None
     assert decision is not None
-    # `protection` rates how well the account is protected, and names any shortage.
-    state, protection, limit = planned.state, status.protection, account.settings.daily_limit
-    protection = protection if running else while_stopped(protection)
+    state, limit = planned.state, account.settings.daily_limit
+    shown = status if running else status.while_stopped()
 
     def holdings(*kinds: str) -> str:
         legs = [leg for leg in state.legs if leg.kind in kinds]
@@ -126,7 +124,7 @@ def explanation(
 
     rows = [
         ("account", f"{to_checksum_address(account.owner)} at {account.venue}"),
-        ("protection", f"{protection.state.value}: {protection.reason}"),
+        ("protection", f"{shown.label}: {shown.reason}"),
         ("health", ratio(state.health_ppm)),
         ("debt", holdings("debt")),
         ("collateral", holdings("collateral")),

@@ -37,7 +37,7 @@ from keeper.guard.port import Phase, Reserve
 from keeper.guard.protection import ProtectionState, coverage_text, rise_of, rising_token
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
-from keeper.guard.status import FALLS_PPM, AccountStatus, GuardRow
+from keeper.guard.status import FALLS_PPM, AccountStatus
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.objects import (
     GuardFundsSection,
@@ -76,7 +76,7 @@ TOTAL_LABELS: dict[str, str] = {
     "withdraw": "Profit withdrawn",
 }
 MAX_SHOWN_RESCUES = 1_000
-LIQUIDATED, _UNCERTAIN = "liquidated", "may have been"
+_UNCERTAIN = "may have been"
 LIQUIDATION_KEY = "liquidation "
 """The prefix of the keys of liquidations in the event log."""
 LIQUIDATION_SHOWN_S, MAX_LIQUIDATIONS = 86_400, 20
@@ -116,6 +116,7 @@ class GuardDashboard:
         )
         self._phases: dict[bytes, Phase] = {}
         self._liquidations = events.with_prefix(LIQUIDATION_KEY, MAX_LIQUIDATIONS)
+        guard.use_history(self._liquidation_of)
         self._since_ms = events.since_ms()
         """In the first poll, rescues before this time are skipped: their events were logged and
         pruned.
@@ -232,7 +233,7 @@ class GuardDashboard:
         guard, address = self._guard, self._guard.venues.funding_address
         statuses = guard.statuses()
         # The alerts of a loan that a liquidation has ended are withdrawn, and not resolved.
-        left = [one for one in statuses if not (_is_repaid(one) and self._liquidation_of(one))]
+        left = [one for one in statuses if not (_is_repaid(one) and one.liquidation)]
         yield from self._accounts.step(self._clock.now(), left, address, live=guard.live)
         yield from carry_conditions(guard)
         yield from self.intents.conditions() if self.intents else ()
@@ -267,14 +268,6 @@ class GuardDashboard:
         if event is None or not (event["at"] >= since_ms or _is_repaid(status)):
             return ""
         return f"{event['text']} on {utc_time(event['at'] // 1000)}; {status.protection.reason}"
-
-    def status_rows(self) -> list[Json[GuardRow]]:
-        """Return the guarded accounts for /status. Only the history knows their liquidations."""
-        rows = self._guard.status()
-        for row, status in zip(rows, self._guard.statuses(), strict=True):
-            if reason := self._liquidation_of(status):
-                row.update(protection=LIQUIDATED, reason=reason)
-        return rows
 
     def _gas_needs(self) -> list[GasNeed]:
         """Return the largest need of any account, on each chain where the guard may send."""
@@ -352,12 +345,8 @@ class GuardDashboard:
 
     def status_sentence(self) -> str:
         """Return the sentence about the accounts for when there is no alert."""
-        protected = [
-            status
-            for status in self._guard.statuses()
-            if status.protection.state is ProtectionState.PROTECTED
-            and not self._liquidation_of(status)
-        ]
+        statuses = self._guard.statuses()
+        protected = [status for status in statuses if status.label == ProtectionState.PROTECTED]
         if not protected:
             return ""
         subject = count(len(protected), "position is", "positions are")
@@ -425,13 +414,13 @@ class GuardDashboard:
         price = state.liquidation_price if state else ""
         facts = [f"Liquidation price: {price}."] if price else []
         facts += [sentence(_limit_text(status))] if state else []
-        urgency, label = URGENCY[status.protection.state], status.protection.state.value
-        if liquidation := self._liquidation_of(status):
+        urgency, label = URGENCY[status.protection.state], status.label
+        if status.liquidation:
             urgency = Urgency.SOON
-            label = f"possibly {LIQUIDATED}" if _UNCERTAIN in liquidation else LIQUIDATED
+            label = f"possibly {label}" if _UNCERTAIN in status.liquidation else label
         elif urgency is Urgency.FINE and _is_repaid(status):
             urgency, label = Urgency.INFO, "no debt"
-        reason = liquidation or in_words(status.protection.reason)
+        reason = status.liquidation or in_words(status.protection.reason)
         return PositionRow(
             id=account,
             address="0x" + status.account.owner.hex(),

@@ -1,15 +1,20 @@
 """The guard's section of the dashboard."""
 
+import re
 from dataclasses import replace
 
 import pytest
 import trio
 
+from keeper.cli.guard.report import explanation
 from keeper.common.units import USD
 from keeper.guard.dashboard.sections import TOTAL_LABELS, can_sell_out, total_kind
+from keeper.guard.doctor import grade_account
 from keeper.guard.drafts import draft_of
 from keeper.guard.planner import Action, PlannedAccount
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.guard.status import as_reported
+from keeper.node.doctor.finding import Grade
 from keeper.node.monitoring.alert_tracker import AlertResolved
 from tests.support.guard.memory_chains import GuardEnv
 from tests.unit.guard.planner.test_plan import DEBT, FLOOR, SELL, loan
@@ -61,8 +66,22 @@ async def test_a_liquidated_loan_is_not_shown_as_protected(autojump_clock, share
         def shown():
             row = env.dashboard.row("0x" + account.key.hex())
             assert (row["state"] == "fine") is (row["standing"] == "protected")
-            return {row["standing"], env.dashboard.status_rows()[0]["protection"]}
+            reported = {"guards": env.guard.status()}
+            # A command reads the account itself, and has no history.
+            read = as_reported(replace(env.guard.statuses()[0], liquidation=""), reported)
+            finding = grade_account(read, "", live=True, running=True)
+            assert (finding.grade is Grade.OK) is (row["standing"] == "protected")
+            return {
+                row["standing"],
+                reported["guards"][0]["protection"],
+                dict(explanation(env.guard, read, running=True))["protection"].partition(":")[0],
+                finding.message.partition(":")[0].split()[-1],
+            }
 
+        gauge = re.findall(
+            r'keeper_guard_protection\{.*state="(\w+)"', env.metrics.exposition().decode()
+        )
+        assert gauge == ["liquidated"]
         assert (shown(), env.dashboard.status_sentence()) == ({"liquidated"}, "")
         ended = [change.text for change in env.changes if isinstance(change, AlertResolved)]
         assert ended == ([] if share_left else ["No longer checked: An account is unprotected"])

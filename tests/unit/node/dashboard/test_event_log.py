@@ -1,7 +1,7 @@
 """The event log prunes old entries, and does not announce old events again."""
 
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 from keeper.common.storage.store import Store
 from keeper.guard.dashboard.sections import GuardDashboard
@@ -14,13 +14,18 @@ from keeper.node.dashboard.event_log import (
 from keeper.node.monitoring.alerts import Urgency
 
 
+def guard_with(*rescues: Rescue) -> Any:
+    journal = SimpleNamespace(rescues=dict(enumerate(rescues)))
+    return SimpleNamespace(
+        statuses=list, progress={}, liquidations=[], journal=journal, use_history=lambda _: None
+    )
+
+
 def test_added_collateral_is_not_announced_as_repaid() -> None:
     event_log = EventLog(Store(":memory:"))
     rescue = Rescue(b"1", b"key", RescueMethod.REPAY, 10**6, 10**6, "", 100, 2)
     rescue = rescue.changed(adds_collateral=True).ended(RescueState.DONE, 100, "")
-    journal = SimpleNamespace(rescues={1: rescue})
-    guard = SimpleNamespace(statuses=list, progress={}, liquidations=[], journal=journal)
-    GuardDashboard(cast(Any, guard), event_log).poll(0.0)
+    GuardDashboard(guard_with(rescue), event_log).poll(0.0)
     assert "added as collateral" in str(event_log.newest(1))
 
 
@@ -32,15 +37,9 @@ def test_old_rescues_are_not_announced_at_startup() -> None:
         )
         for at in (100, 300)
     )
-    guard = SimpleNamespace(
-        statuses=list,
-        progress={},
-        liquidations=[],
-        journal=SimpleNamespace(rescues={1: old, 2: new}),
-    )
 
     def life() -> None:
-        owner = GuardDashboard(cast(Any, guard), event_log)
+        owner = GuardDashboard(guard_with(old, new), event_log)
         owner.poll(0.0)
         owner.poll(0.0)
 
