@@ -66,7 +66,7 @@ async def test_a_liquidated_loan_is_not_shown_as_protected(autojump_clock, share
         def shown():
             row = env.dashboard.row("0x" + account.key.hex())
             assert (row["state"] == "fine") is (row["standing"] == "protected")
-            reported = {"guards": env.guard.status()}
+            reported = {"guards": [env.guard.status()[0] | {"account": "0x" + account.owner.hex()}]}
             # A command reads the account itself, and has no history.
             read = as_reported(replace(env.guard.statuses()[0], liquidation=""), reported)
             finding = grade_account(read, "", live=True, running=True)
