@@ -21,24 +21,15 @@ import trio
 
 from keeper.devnet import launch
 from keeper.devnet.scenarios.liquidation import all_sealed
-from keeper.network.deploy.contract_calls import transaction, view
+from keeper.network.deploy.contract_calls import transaction
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.decisions import Context, Decision
 from keeper.trader.connection.errors import StillPendingError
-from scripts.benches._trader_waits import Journey, play
+from scripts.benches._trader_waits import DEPOSIT_USD, LEAVER, LONGS, Journey, play
 from tests.support.contracts import E8, ETH_USD
 from tests.support.finality_steps import ETHEREUM_STEPS
-from tests.support.in_process import output_of
 from tests.support.resource_usage import progress
-from tests.support.virtual_devnet.planned import (
-    DEPOSIT_USD,
-    HUB,
-    LEAVER,
-    LONGS,
-    PRICE_USD,
-    USD,
-    VENUE,
-)
+from tests.support.virtual_devnet.planned import HUB, PRICE_USD, USD, VENUE
 
 STEPS = replace(ETHEREUM_STEPS, step_s=ETHEREUM_STEPS.step_s + 1)
 """With one more second, each step falls on another tick of the netting period."""
@@ -53,7 +44,7 @@ LEAD_S = 60
 class LendingJourney(Journey):
     """See the module."""
 
-    async def edit_plan(self, plan: str) -> str:
+    def edit_plan(self, plan: str) -> str:
         """Add no allowance, so that a deposit counts only when it is final."""
         return plan
 
@@ -75,12 +66,8 @@ class LendingJourney(Journey):
         await launch.stop_keepers(self.cluster)  # they would only wait
         if STEPS.final_at(clock.now()) != STEPS.final_at(clock.now() + LEAD_S):
             await trio.sleep(LEAD_S)
-        await self.wallets[HUB].send(
-            transaction("DevToken", self.token, "mint", self.owner(index), ADDED_USD * USD)
-        )
-        await self.trade(index, f"deposit {ADDED_USD} --chain {HUB}")
-        options = f"--network net.json {self.endpoints} --key {index}.key"
-        await output_of(f"trade pool lend {LOAN_USD} --chain {VENUE} {options}")
+        await self.deposit(index, ADDED_USD)
+        await self.as_owner(index, f"pool lend {LOAN_USD} --chain {VENUE}")
         final_at = STEPS.final_at(clock.now())
         await self._renew_prices()
         await trio.sleep(final_at - LEAD_S - clock.now())
@@ -89,15 +76,15 @@ class LendingJourney(Journey):
         await self.cluster.wait("a sealed view", all_sealed, LEAD_S)
 
     async def _renew_prices(self) -> None:
-        await self.publish(PRICE_USD)
+        await self.report_price(PRICE_USD)
         for chain, wallet in self.wallets.items():
             for feed in self.cluster.spec.chain(chain).feeds:
-                if feed.address != self.ether_feed:
+                if feed.address != self.feeds["ETH"]:
                     await wallet.send(transaction("DevFeed", feed.address, "set_answer", E8))
 
     async def _order(self, index: int) -> int:
         """Send the third command, and return the tick of the first view that counts the deposit."""
-        account = self.cluster.spec.account(self.owner(index))
+        account = self.account_of(index)
         derive = TransferRule.derive
         ticks = []
 
@@ -113,12 +100,9 @@ class LendingJourney(Journey):
         return min(ticks)
 
     async def _holdings(self, index: int) -> dict[str, Any]:
-        spec = self.cluster.spec
-        account = spec.account(self.owner(index))
-        vault = (self.anvils[HUB].rpc, "Vault", spec.chain(HUB).vault)
-        venue = (self.anvils[VENUE].rpc, "Perps", spec.chain(VENUE).contract("Perps"))
-        balance = await view(*vault, "balance_of", account, self.token)
-        size, *_ = await view(*venue, "position", account, ETH_USD)
+        account = self.account_of(index)
+        balance = await self.read(HUB, "Vault", "balance_of", account, self.tokens["USDC"])
+        size, *_ = await self.read(VENUE, "Perps", "position", account, ETH_USD)
         return {
             "collateral_usd": balance / USD,
             "has_lent": balance < DEPOSIT_USD * USD,

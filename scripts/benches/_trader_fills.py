@@ -4,7 +4,7 @@ Each byte between two members takes 80 ms. The argument is "exchanges", or the c
 network whose members read none. Run this module as its own process.
 """
 
-from scripts.benches._trader_waits import Journey, play  # isort: skip  (it replaces the clocks)
+from scripts.benches._trader_waits import LEAVER, LONGS, Journey, play  # isort: skip  (it replaces the clocks)
 
 import sys
 from collections.abc import Sequence
@@ -13,15 +13,12 @@ from typing import Any
 
 import trio
 
-from keeper.chain.evm.codec import to_hex
-from keeper.contracts.records import perps
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.releases import CURRENT_VERSION
-from keeper.network.deploy.contract_calls import view
 from tests.support.faults import clock
 from tests.support.trader_chains import deploying_version
 from tests.support.virtual_devnet.distance import distant_nodes
-from tests.support.virtual_devnet.planned import LEAVER, LONGS, PRICE_USD, USD, VENUE
+from tests.support.virtual_devnet.planned import PRICE_USD, VENUE
 
 MEMBERS = 4
 TRADERS = (*LONGS, LEAVER)
@@ -73,13 +70,11 @@ class Fills(Journey):
                 nursery.start_soon(self._publish_rounds, phase * ROUND_S / len(traders))
                 busy += await self._series("order ETH-USD 4 --close", [index])
                 nursery.cancel_scope.cancel()
-        venue = self.anvils[VENUE].rpc, "Perps", self.cluster.spec.chain(VENUE).contract("Perps")
-        results = [await view(*venue, "realised", self._account(index)) for index in traders]
         return {
             "quiet_s": [one.fill_s for one in quiet],
             "busy_s": [one.fill_s for one in busy],
             "gas": [one.gas for one in busy],
-            "cost_usd": [-result / USD for result in results],
+            "cost_usd": [-await self.realised_usd(index) for index in traders],
         }
 
     async def _publish_rounds(self, first_s: float) -> None:
@@ -87,7 +82,7 @@ class Fills(Journey):
         while True:
             next_at = trio.current_time() + ROUND_S
             with trio.CancelScope(shield=True):  # the wallet must learn of its transaction
-                await self.publish(PRICE_USD)
+                await self.report_price(PRICE_USD)
             await trio.sleep_until(next_at)
 
     async def _series(self, line: str, traders: Sequence[int] = TRADERS) -> list[Timing]:
@@ -95,7 +90,7 @@ class Fills(Journey):
         for index in traders:
             await trio.sleep(0.3 + 1.13 * (index + len(timings)) % 8)  # another phase of the polls
             command_s = await self.trade(index, line)
-            (placed_s, _), (filled_s, gas) = await self._last_order(index)
+            (placed_s, _), (filled_s, gas) = self._last_order(index)
             timings.append(Timing(command_s, filled_s - placed_s, gas))
         return timings
 
@@ -104,28 +99,20 @@ class Fills(Journey):
         price_usd = PRICE_USD - step * STOP_STEP_USD
         await self.trade(index, f"triggers ETH-USD --stop {price_usd}")
         await trio.sleep(10 + 0.7 * step)
-        reached_s = await self._time_of(await self.publish(price_usd))
+        block = await self.report_price(price_usd)
+        reached_s = self.chains[VENUE].blocks[block].at_ms // 1000
         await trio.sleep(30)
-        (placed_s, _), (filled_s, _) = await self._last_order(index)
+        (placed_s, _), (filled_s, _) = self._last_order(index)
         assert placed_s >= reached_s, "the stop has not fired"
         return filled_s - reached_s
 
-    def _account(self, index: int) -> bytes:
-        return self.cluster.spec.account(self.owner(index))
-
-    async def _time_of(self, block: int) -> int:
-        header = await self.anvils[VENUE].rpc.call("eth_getBlockByNumber", [hex(block), False])
-        return int(header["timestamp"], 16)
-
-    async def _last_order(self, index: int) -> list[tuple[int, int]]:
+    def _last_order(self, index: int) -> list[tuple[int, int]]:
         """Return the time and the gas of a trader's last order, and those of its fill."""
-        rpc, found, words = self.anvils[VENUE].rpc, [], set()
-        for topic in (perps.ORDERED_TOPIC, perps.FILLED_TOPIC):
-            query = {"fromBlock": "0x0", "topics": [to_hex(topic), to_hex(self._account(index))]}
-            log = (await rpc.call("eth_getLogs", [query]))[-1]
-            receipt = await rpc.call("eth_getTransactionReceipt", [log["transactionHash"]])
-            mined_s = await self._time_of(int(log["blockNumber"], 16))
-            found.append((mined_s, int(receipt["gasUsed"], 16)))
+        venue, found, words = self.chains[VENUE], [], set()
+        for name in ("Ordered", "Filled"):
+            log = self.events(VENUE, "Perps", name, self.account_of(index))[-1]
+            receipt = venue.call("eth_getTransactionReceipt", log["transactionHash"])
+            found.append((venue.time_of(log), int(receipt["gasUsed"], 16)))
             data = bytes.fromhex(log["data"][2:])
             words.add((unsigned(data, 0), signed(data, 2)))  # the order's number and size
         assert len(words) == 1, f"the order of trader {index} is not filled at {clock.now():.0f}"

@@ -13,9 +13,8 @@ from scripts.benches._trader_waits import Journey, play  # isort: skip  (it repl
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import mean
-from types import MappingProxyType
 from typing import Any
 from unittest.mock import patch
 
@@ -26,12 +25,11 @@ from keeper.chain.evm.codec import to_hex
 from keeper.chain.index.audit import PERPS_HOLDINGS
 from keeper.chain.storage import vyper_slot
 from keeper.common.chains.facts import FACTS, GWEI
-from keeper.common.units import symbol
+from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call, triggers
 from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import signed, unsigned
-from keeper.contracts.records.positions import pool_account
 from keeper.contracts.triggers import Side, Trigger
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
@@ -40,15 +38,15 @@ from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.network.deploy.contract_calls import transaction
 from keeper.network.duties.due_calls.orders import FILL_GAS
 from keeper.network.duties.quotes.sender import VOTE_GAS, VOTES_GAS
-from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from tests.support.faults import clock
+from tests.support.faults.chain import ChainRules
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.keepers import running_home
-from tests.support.virtual_devnet.planned import BLOCK_S, FOUNDER, HUB, PRICE_USD, USD, VENUE
+from tests.support.virtual_devnet.planned import ADMIN, BLOCK_S, FOUNDER, HUB, PRICE_USD, USD, VENUE
 
 MEMBERS = 4
 E8 = 10**8
@@ -94,9 +92,14 @@ class Holder:
 class Stops(Journey):
     """See the module."""
 
-    like = MappingProxyType({VENUE: FACTS[10]})  # a rollup with blocks of 2 s
     has_exchanges = True
     triggers = 10_000
+
+    def rules_of(self, chain: ChainId) -> ChainRules:
+        rules, rollup = super().rules_of(chain), FACTS[10]  # its blocks take 2 s
+        return (
+            rules if chain == HUB else replace(rules, calm_fee=rollup.calm_fee, tip=rollup.calm_tip)
+        )
 
     def _make_crowd(self) -> None:
         holders: list[Holder] = []
@@ -124,25 +127,17 @@ class Stops(Journey):
 
     async def fund(self) -> None:
         """Fund the pool."""
-        spec, wallet, funds = self.cluster.spec, self.wallets[HUB], POOL_USD * USD
-        vault = spec.chain(HUB).vault
-        await wallet.send(
-            transaction("DevToken", self.token, "mint", wallet.address, funds),
-            transaction("DevToken", self.token, "approve", vault, funds),
-            transaction(
-                "Vault", vault, "deposit_for", pool_account(spec, VENUE), self.token, funds
-            ),
-        )
+        await self.donate(self.pool, POOL_USD)
 
     async def measure(self) -> dict[str, Any]:
         """Return the figures of all cases."""
         cluster = self.cluster
-        self.venue = cluster.spec.chain(VENUE).contract("Perps") or b""
-        self.rpc = self.anvils[VENUE].rpc
+        self.venue = self.contract(VENUE, "Perps")
+        self.chain = self.chains[VENUE]
         self.price_e8 = PRICE_USD * E8
         self.round_s = ROUND_S
         self.members = cluster.keepers[:-1]
-        self.wallet = BatchSender(self.rpc, VENUE, self.anvils[VENUE].key(FOUNDER))
+        self.wallet = BatchSender(self.anvils[VENUE].rpc, VENUE, self.anvils[VENUE].key(FOUNDER))
         self.ordered: dict[bytes, list[tuple[int, int, bool]]] = {}
         """Account → (number, block, whether a trigger placed it) of its orders."""
         self.filled: dict[tuple[bytes, int], tuple[int, int]] = {}
@@ -156,7 +151,7 @@ class Stops(Journey):
         seen["calls_with"] = await self._idle_calls()
         duty = await self._duty(0)
         seen["watched"] = duty["triggers"] * duty["watching"]
-        self.first_block = await self._head()
+        self.first_block = self.chain.head
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._publish_rounds)
             for case in (
@@ -197,35 +192,34 @@ class Stops(Journey):
 
     async def _open_positions(self) -> None:
         """Give each holder collateral of half its position, and let it open."""
-        for anvil in self.anvils.values():
-            await anvil.rpc.call("evm_setBlockGasLimit", [hex(BLOCK_GAS)])
+        for chain in self.chains.values():
+            chain.anvil("evm_setBlockGasLimit", hex(BLOCK_GAS))
+        token = self.tokens["USDC"]
         hub, vault = self.wallets[HUB], self.cluster.spec.chain(HUB).vault
         amounts = [abs(holder.dollars) * USD // 2 for holder in self.holders]
-        await hub.send(transaction("DevToken", self.token, "mint", CROWD_OWNER, sum(amounts)))
-        approve = BatchCall(self.token, encode_call("DevToken", "approve", vault, sum(amounts)))
+        await hub.send(transaction("DevToken", token, "mint", CROWD_OWNER, sum(amounts)))
+        approve = BatchCall(token, encode_call("DevToken", "approve", vault, sum(amounts)))
         deposits = (
-            BatchCall(vault, encode_call("Vault", "deposit", index, self.token, amount))
+            BatchCall(vault, encode_call("Vault", "deposit", index, token, amount))
             for index, amount in enumerate(amounts)
         )
         await send_for_crowd(hub, [approve, *deposits])
-        await self._write_credits(self.holders)
-        pool = pool_account(self.cluster.spec, VENUE)
+        self._write_credits(self.holders)
+        pool = self.pool
         for start in range(0, len(self.holders), 2_000):
             holders = self.holders[start : start + 2_000]
             await self._as_crowd(map(self._opening, holders))
             await trio.sleep(QUOTE_S + 2 * BLOCK_S)  # no member runs, so the feed gives the price
-            await self.publish(PRICE_USD)
+            await self.report_price(PRICE_USD)
             await self._as_crowd(encode_call("Perps", "fill", it.account, pool) for it in holders)
         progress(f"{len(self.holders):,} positions are open")
 
-    async def _write_credits(self, holders: Sequence[Holder]) -> None:
+    def _write_credits(self, holders: Sequence[Holder]) -> None:
         """Write credits that expire before the members return."""
-        requests = []
         for holder in holders:
             word = (abs(holder.dollars) * USD // 2) << 120 | (int(clock.now()) + 600) << 16
             slot = hex(vyper_slot(PERPS_CREDITS, holder.account))
-            requests.append(("anvil_setStorageAt", [to_hex(self.venue), slot, f"0x{word:064x}"]))
-        await self.rpc.batch(requests)
+            self.chain.anvil("anvil_setStorageAt", to_hex(self.venue), slot, f"0x{word:064x}")
 
     def _opening(self, holder: Holder) -> bytes:
         return triggers.order_call(holder.index, MARKET, holder.size, False, 0)
@@ -244,30 +238,26 @@ class Stops(Journey):
 
     async def _publish_rounds(self) -> None:
         while True:
-            await self._set_price(self.price_e8)
+            self._set_price(self.price_e8)
             await trio.sleep(self.round_s)
 
-    async def _set_price(self, price_e8: int, *, is_true: bool = True) -> None:
-        """Send a round with the market's tip, and do not wait for it."""
+    def _set_price(self, price_e8: int, *, is_true: bool = True) -> None:
+        """Publish a round in the next block."""
         self.price_e8 = price_e8
         if is_true:
             self.books["ETH"] = price_e8
-        data = encode_call("DevFeed", "set_answer", price_e8)
-        fees = {name: hex(wei) for name, wei in self.anvils[VENUE].market_fees().items()}
-        sender = to_hex(address_of(self.anvils[VENUE].key(0)))
-        call = {"from": sender, "to": to_hex(self.ether_feed), "data": to_hex(data)}
-        await self.rpc.call("eth_sendTransaction", [call | fees | {"gas": hex(200_000)}])
+        self.chain.send(self.owner(ADMIN), self.feeds["ETH"], self._round())
 
-    async def _head(self) -> int:
-        return int(await self.rpc.call("eth_blockNumber"), 16)
+    def _round(self) -> bytes:
+        return encode_call("DevFeed", "set_answer", self.price_e8)
 
-    async def _read_orders(self) -> None:
+    def _read_orders(self) -> None:
         """Read the orders and fills of the present case."""
         topics = [[to_hex(perps.ORDERED_TOPIC), to_hex(perps.FILLED_TOPIC)]]
         query = {"fromBlock": hex(self.first_block), "address": to_hex(self.venue)}
         self.ordered.clear()
         self.filled.clear()
-        for log in await self.rpc.call("eth_getLogs", [query | {"topics": topics}]):
+        for log in self.chain.call("eth_getLogs", query | {"topics": topics}):
             topic, account, data = (bytes.fromhex(it[2:]) for it in (*log["topics"], log["data"]))
             number, block = unsigned(data, 0), int(log["blockNumber"], 16)
             if topic == perps.FILLED_TOPIC:
@@ -290,10 +280,10 @@ class Stops(Journey):
     async def _until(self, holds: Callable[[], bool], seconds: float = TIMEOUT_S) -> float:
         """Return the time until a condition on the orders holds, or the timeout."""
         began = clock.now()
-        await self._read_orders()
+        self._read_orders()
         while not holds() and clock.now() - began < seconds:
             await trio.sleep(BLOCK_S)
-            await self._read_orders()
+            self._read_orders()
         return clock.now() - began
 
     async def _duty(self, member: int) -> dict[str, Any]:
@@ -307,7 +297,7 @@ class Stops(Journey):
     ) -> dict[str, Any]:
         """Reach a group's stops, and let an incident follow once a quarter of them is fired."""
         group, began = self.groups[case], clock.now()
-        await self._set_price(group[0].stop_e8)
+        self._set_price(group[0].stop_e8)
         if incident is not None:
             await self._until(lambda: 4 * sum(map(bool, map(self._firings, group))) >= len(group))
             await incident()
@@ -320,8 +310,8 @@ class Stops(Journey):
         deciding = []
         for holder, other in zip(self.lone, self.closing, strict=True):
             await self._as_crowd([self._closing(other)])
-            await self._set_price(holder.stop_e8)
-            deciding.append(await self._head() + 1)
+            self._set_price(holder.stop_e8)
+            deciding.append(self.chain.head + 1)
             await trio.sleep(5)  # another phase of the members' polls
         await self._until(lambda: all(map(self._stop_fills, self.lone)))
         await self._until(lambda: all((it.account, 2) in self.filled for it in self.closing))
@@ -333,7 +323,7 @@ class Stops(Journey):
         return {"close_s": BLOCK_S * close, "lone_s": [BLOCK_S * (it - close) for it in stops]}
 
     async def _offline(self) -> dict[str, Any]:
-        self.first_block = await self._head()
+        self.first_block = self.chain.head
         return await self._reach("offline")
 
     async def _restart(self) -> dict[str, Any]:
@@ -344,23 +334,25 @@ class Stops(Journey):
                 await member.stop()
                 await member.start()
 
-        self.first_block = await self._head()
+        self.first_block = self.chain.head
         return await self._reach("restart", restart)
 
     async def _reorg(self) -> dict[str, Any]:
         async def reorganise() -> None:
             """Revert the deciding round and the firings. The feed then reaches the stops again."""
-            await self.rpc.call("anvil_rollback", [await self._head() - self.first_block])
+            age_s = clock.now() - self.chain.blocks[self.first_block].at_ms / 1000
+            self.chain.reorganize(age_s - 0.001, without=to_hex(self._round()))
+            await trio.lowlevel.checkpoint()
 
-        self.first_block = await self._head()
+        self.first_block = self.chain.head
         return await self._reach("reorg", reorganise)
 
     async def _spike(self) -> dict[str, Any]:
-        group, anvil = self.groups["spike"], self.anvils[VENUE]
-        calm_wei, anvil.base_fee = anvil.base_fee, SPIKE_WEI
+        group = self.groups["spike"]
+        self.chain.set_fee(SPIKE_WEI)
         await trio.sleep(2 * BLOCK_S)
-        self.first_block = await self._head()
-        await self._set_price(group[0].stop_e8)
+        self.first_block = self.chain.head
+        self._set_price(group[0].stop_e8)
         # A fill's gas limit is a quarter above its gas, which varies with the accounts.
         limit_usd = (
             1.5 * (FILL_GAS + VOTES_GAS + MEMBERS * VOTE_GAS) * SPIKE_WEI * PRICE_USD / 10**18
@@ -370,29 +362,28 @@ class Stops(Journey):
         during, held = self._once(allowed), (await self._duty(0))["held"]
         above = sum(
             uusd > sum(triggers.gas_cap_uusd(it.dollars * USD) for it in served)
-            for _, served, uusd in await self._members_calls(group)
+            for _, served, uusd in self._members_calls(group)
         )
-        anvil.base_fee = calm_wei
+        self.chain.set_fee(self.chain.rules.calm_fee)
         seen = await self._reach("spike")
         return seen | {"in_spike": [during, len(allowed)], "held": held, "above_cap": above}
 
     async def _flood(self) -> dict[str, Any]:
         """Let every idle holder place a close that pays too little for its gas."""
-        anvil = self.anvils[VENUE]
-        calm_wei, anvil.base_fee = anvil.base_fee, FLOOD_WEI
+        self.chain.set_fee(FLOOD_WEI)
         await trio.sleep(BLOCK_S)
-        self.first_block = await self._head()
+        self.first_block = self.chain.head
         await self._as_crowd(self._closing(holder, FLOOD_SIZE) for holder in self.idle)
         began = clock.now()
-        await self._set_price(self.in_flood.stop_e8)
+        self._set_price(self.in_flood.stop_e8)
         stop_s = await self._until(lambda: bool(self._stop_fills(self.in_flood)))
         await trio.sleep(max(0, began + FLOOD_S - clock.now()))
-        await self._read_orders()
+        self._read_orders()
         spent = Counter[str]()
-        for sender, served, uusd in await self._members_calls([self.in_flood, *self.idle]):
+        for sender, served, uusd in self._members_calls([self.in_flood, *self.idle]):
             spent[sender] += uusd * (len(served) - (self.in_flood in served)) // len(served)
         left = [(await self._duty(at))["unpaid_budget_uusd"] for at in range(len(self.members))]
-        anvil.base_fee = calm_wei
+        self.chain.set_fee(self.chain.rules.calm_fee)
         return {
             "flood": len(self.idle),
             "flood_ended": len(self.filled) - 1,
@@ -406,18 +397,16 @@ class Stops(Journey):
         group, true_e8 = self.groups["wrong round"], self.price_e8
         self.round_s = 3_600
         await trio.sleep(ROUND_S)
-        self.first_block = await self._head()
-        await self._set_price(true_e8 * 95 // 100, is_true=False)
+        self.first_block = self.chain.head
+        self._set_price(true_e8 * 95 // 100, is_true=False)
         await trio.sleep(40)
         reached = (await self._duty(0))["reached"]
-        await self._set_price(true_e8)
+        self._set_price(true_e8)
         await trio.sleep(12)
-        await self._read_orders()
+        self._read_orders()
         return {"at_wrong_round": [sum(map(bool, map(self._firings, group))), reached]}
 
-    async def _members_calls(
-        self, holders: Sequence[Holder]
-    ) -> list[tuple[str, list[Holder], int]]:
+    def _members_calls(self, holders: Sequence[Holder]) -> list[tuple[str, list[Holder], int]]:
         """Return the sender, holders and µUSD of each transaction that members sent in a case.
 
         Only those count that name one of some holders, even if they have reverted.
@@ -428,12 +417,12 @@ class Stops(Journey):
             if (keys := member.keys)
         }
         calls = []
-        for number in range(self.first_block, await self._head() + 1):
-            block = await self.rpc.call("eth_getBlockByNumber", [hex(number), True])
+        for number in range(self.first_block, self.chain.head + 1):
+            block = self.chain.call("eth_getBlockByNumber", hex(number), True)
             for sent in block["transactions"]:
                 served = [it for it in holders if it.account.hex() in sent["input"]]
                 if sent["from"] in senders and served:
-                    receipt = await self.rpc.call("eth_getTransactionReceipt", [sent["hash"]])
+                    receipt = self.chain.call("eth_getTransactionReceipt", sent["hash"])
                     wei = int(receipt["gasUsed"], 16) * int(receipt["effectiveGasPrice"], 16)
                     calls.append((sent["from"], served, wei * self.price_e8 // 10**20))
         return calls

@@ -14,65 +14,87 @@ from typing import Any
 
 import trio
 
-from keeper.contracts.records import perps
-from keeper.devnet.results import EXECUTED_TOPIC
-from keeper.devnet.scenarios.liquidation import until
-from keeper.network.deploy.contract_calls import view
+from keeper.contracts.records.positions import SystemAccount
 from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.virtual_devnet.planned import (
-    DEPOSIT_USD,
     HUB,
-    LEAVER,
-    LONGS,
-    NEWCOMER,
     PRICE_USD,
     USD,
     VENUE,
     PlannedNetwork,
     run_planned,
+    with_row,
 )
 
-LONG_ETH = 16
+LEAVER, NEWCOMER, *LONGS = range(2, 10)
+"""Accounts of the chains' mnemonic. The longs' orders span one step of finality."""
+DEPOSIT_USD, LONG_ETH = 10_000, 16
 
 
 class Journey(PlannedNetwork):
     """A network on which something is measured."""
+
+    def edit_plan(self, plan: str) -> str:
+        return with_row(plan, f"chains.{HUB}", 'confirmations = 5\nallowance_usd = "50000"\n')
+
+    async def fund(self) -> None:
+        """Fund the pool and the insurance, and let all traders but the newcomer deposit."""
+        for account in (self.pool, self.system(SystemAccount.INSURANCE)):
+            await self.donate(account, 1_000_000)
+        await self.give_tokens(NEWCOMER, DEPOSIT_USD)
+        for index in (LEAVER, *LONGS):
+            await self.deposit(index, DEPOSIT_USD)
+
+    async def trade(self, index: int, line: str) -> float:
+        """Run `keeper trade account` as a trader, and return how long it took."""
+        began = clock.now()
+        urls = (f"http://127.0.0.1:{member.http_port}" for member in self.members)
+        api = " ".join(f"--api {url}" for url in urls if self.has_exchanges)
+        await self.as_owner(index, f"account {line} {api}")
+        return clock.now() - began
+
+    def event_time(self, contract: str, name: str, *topics: bytes) -> int:
+        """Return the time of the venue's first such event; 0 for none."""
+        logs = self.events(VENUE, contract, name, *topics)
+        return self.chains[VENUE].time_of(logs[0]) if logs else 0
+
+    async def realised_usd(self, index: int) -> float:
+        """Return a trader's realised result."""
+        return float(await self.read(VENUE, "Perps", "realised", self.account_of(index)) / USD)
 
     async def measure(self) -> dict[str, Any]:
         """Return the slowest of each wait, on a feed that publishes nothing until the last one."""
         fills, grants = [], []
         for index in (*LONGS, LEAVER):
             fills.append(await self.trade(index, f"order ETH-USD {LONG_ETH}"))
-            requested_s = await self.event_time(perps.CREDIT_REQUESTED_TOPIC, index)
-            grants.append(await self.event_time(perps.CREDIT_SET_TOPIC, index) - requested_s)
+            requested_s = self.event_time("Perps", "CreditRequested", self.account_of(index))
+            grants.append(
+                self.event_time("Perps", "CreditSet", self.account_of(index)) - requested_s
+            )
             await trio.sleep(0.7 * index)  # another phase of the blocks and the members' polls
         first_s = await self.trade(NEWCOMER, f"deposit {DEPOSIT_USD} --chain {HUB}")
         first_s += await self.trade(NEWCOMER, "order ETH-USD 10")
         await self.trade(LEAVER, f"order ETH-USD {LONG_ETH} --close")
         closed_s = clock.now()
         cash_s = await self.trade(LEAVER, f"withdraw all --chain {HUB} --wait")
-        cash = await view(
-            self.anvils[HUB].rpc, "DevToken", self.token, "balanceOf", self.owner(LEAVER)
+        (cash,) = self.chains[HUB].read(
+            self.tokens["USDC"], "balanceOf(address)", self.owner(LEAVER)
         )
-        venue, account = (
-            self.cluster.spec.chain(VENUE),
-            self.cluster.spec.account(self.owner(LEAVER)),
-        )
-        result = await view(
-            self.anvils[VENUE].rpc, "Perps", venue.contract("Perps"), "realised", account
-        )
-        await self.publish(PRICE_USD * 94 // 100)
+        result_usd = await self.realised_usd(LEAVER)
+        await self.report_price(PRICE_USD * 94 // 100)
         fell_s = clock.now()
-        await until("a liquidation", lambda: self.event_time(EXECUTED_TOPIC), 300)
+        with trio.fail_after(300):
+            while not (executed_s := self.event_time("Awards", "Executed")):  # noqa: ASYNC110
+                await trio.sleep(1)
         return {
             "credit_s": max(grants),
             "fill_s": max(fills),
             "first_fill_s": first_s,
             "cash_s": cash_s,
             "cash_after_final_s": closed_s + cash_s - ETHEREUM_STEPS.final_at(closed_s),
-            "remainder_usd": DEPOSIT_USD + (result - cash) / USD,
+            "remainder_usd": DEPOSIT_USD + result_usd - cash / USD,
             "leverage": LONG_ETH * PRICE_USD / DEPOSIT_USD,
-            "liquidation_s": await self.event_time(EXECUTED_TOPIC) - fell_s,
+            "liquidation_s": executed_s - fell_s,
         }
 
 
@@ -84,7 +106,7 @@ def play(kind: type[Journey], members: int, steps: FinalitySteps = ETHEREUM_STEP
         await journey.found()
         return await journey.measure()
 
-    sys.stdout.write(json.dumps(run_planned(kind, members, story, steps)) + "\n")
+    sys.stdout.write(json.dumps(run_planned(kind(members, steps), story)) + "\n")
 
 
 if __name__ == "__main__":

@@ -2,8 +2,8 @@
 
 import io
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import redirect_stderr, redirect_stdout
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple, TextIO, cast
@@ -17,7 +17,7 @@ from keeper.cli.main import app, exit_with_error
 from keeper.common.units import ChainId
 from keeper.trader.connection import session as connection
 from keeper.transactions.sessions.session import Session
-from tests.support.faults.blocking import as_thread, in_loop, run_blocking
+from tests.support.faults.blocking import InlineExecutor, as_thread, in_loop, run_blocking
 
 USAGE_STATUS = 2
 Runner = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -60,6 +60,16 @@ async def run_client(command: Callable[[], Any]) -> Any:
             result = await outcome.acapture(run_blocking, command)
             nursery.cancel_scope.cancel()
     return result.unwrap()
+
+
+@contextmanager
+def keeper_requests_in_loop() -> Iterator[None]:
+    """Let a command's requests to keepers run in this loop, and not in a thread."""
+    with (
+        patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
+        patch("trio.run", in_loop),
+    ):
+        yield
 
 
 async def attempt(line: str, run: Runner = run_client, program: Any = None) -> Ended:

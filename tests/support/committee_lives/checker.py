@@ -163,7 +163,7 @@ class Checker:
         installed = {
             (log["topics"][1], log["data"][2:66])
             for chain in CHAINS
-            for log in (await self._net.events(chain, "Committee", "EpochInstalled"))[-1:]
+            for log in self._net.events(chain, "Committee", "EpochInstalled")[-1:]
         }
         held = {
             Recovery.decode(path.read_bytes()).public_key().raw[1:].hex()
@@ -179,7 +179,7 @@ class Checker:
         """Check the keys, the fines and the payments at the end of a life."""
         net = self._net
         await self.check_key()
-        for log in await net.events(HUB, "Bonds", "Slashed"):
+        for log in net.events(HUB, "Bonds", "Slashed"):
             (keeper,) = net.keepers_at(["0x" + log["topics"][1][26:]])
             if keeper.index not in self._excused:
                 self.fail(f"Fine: keeper {keeper.index} has lost {int(log['data'][:66], 16)} wei")
@@ -189,7 +189,7 @@ class Checker:
             f"{contract}.{entry['name']}"
             for contract in ("Committee", "Bonds")
             for entry in artifact(contract).abi
-            if entry["type"] == "event" and await net.events(HUB, contract, entry["name"])
+            if entry["type"] == "event" and net.events(HUB, contract, entry["name"])
         ]
 
 

@@ -22,8 +22,7 @@ from tests.support.committee_lives.operators import Operators
 from tests.support.committee_lives.plan import Mishap, Plan
 from tests.support.committee_lives.traders import Traders
 from tests.support.faults import clock
-from tests.support.virtual_devnet.planned import HUB
-from tests.support.wind_down.network import ADMIN, DAY_S, HOUR_S
+from tests.support.virtual_devnet.planned import ADMIN, DAY_S, HOUR_S, HUB
 
 POOL_USD = 1_000_000
 CHANGE_S = 150
@@ -419,10 +418,9 @@ class Life:
         (victim,) = await self._some_members(1)
         assert victim.keys is not None
         await self._withdraw()
-        rpc = self._net.anvils[self._chance.choice(CHAINS)].rpc
+        chain = self._net.chains[self._chance.choice(CHAINS)]
         for role in (SenderRole.URGENT, SenderRole.SETTLEMENT):
-            address = "0x" + role_address(victim.keys.operator, role).hex()
-            await rpc.call("anvil_setBalance", [address, "0x0"])
+            chain.set_balance(role_address(victim.keys.operator, role), 0)
         await self._pass()
         await self._checker.recover(victim)
         await self._crash_if_due()

@@ -1,7 +1,7 @@
 """The chains and the keepers of a life. Nothing here judges a keeper."""
 
+import math
 import os
-import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import (
     contextmanager,
@@ -13,26 +13,23 @@ from unittest.mock import patch
 
 import trio
 
+from keeper.chain.evm.codec import to_hex
 from keeper.common.units import ChainId
-from keeper.contracts import topic
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import Anvil, free_port
+from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.cluster import KeeperProcess
-from keeper.network.deploy.contract_calls import transaction, view
+from keeper.network.deploy.contract_calls import transaction
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
 from p2p.frost.keys import KeyShare
 from tests.support.committee_lives.previous_release import previous_command, previous_nodes
 from tests.support.faults import clock
-from tests.support.finality_steps import FinalitySteps
 from tests.support.virtual_devnet.keepers import running_home
 from tests.support.virtual_devnet.planned import HUB, VENUE, run_planned
 from tests.support.wind_down.network import WindDownNetwork
 
 CHAINS = HUB, VENUE
 MEMBERS = 4
-TICK_MS = 3_000
-"""Three times the default, because views are most of a life's cost."""
 OUTSIDER = 9
 SEAL_S = 20
 """The time in which running members must seal a new view."""
@@ -51,17 +48,17 @@ async def until(holds: Callable[[], Awaitable[object]], seconds: float, every_s:
 class CommitteeNetwork(WindDownNetwork):
     """A network with the parameters "main" and the default timelock."""
 
-    def __init__(self, anvils: dict[ChainId, Anvil], steps: FinalitySteps) -> None:
-        super().__init__(anvils, steps)
+    tick_s = 3
+    """Three times the default, because views are most of a life's cost."""
+    has_sandbox = False
+
+    def __init__(self) -> None:
+        super().__init__(MEMBERS)
         self.outdated = set[Path]()
         """The homes in which the previous release is installed."""
         self.stopped_at: dict[int, float] = {}
         """When each keeper was last killed or stopped on its own."""
         self.paused: list[KeeperProcess] = []
-
-    async def edit_plan(self, plan: str) -> str:
-        """Set the tick."""
-        return re.sub(r"(?m)^tick_ms = .*", f"tick_ms = {TICK_MS}", await super().edit_plan(plan))
 
     @property
     def keepers(self) -> list[KeeperProcess]:
@@ -86,12 +83,8 @@ class CommitteeNetwork(WindDownNetwork):
 
     async def add_keeper(self, bond_wei: int) -> KeeperProcess:
         """Create a home and post its bond, during a pause. It starts with the others."""
-        cluster, index = self.cluster, len(self.keepers)
-        keeper = KeeperProcess(index, cluster.folder / f"keeper-{index}", free_port(), free_port())
-        launch.make_home(cluster, keeper, tuple(map(launch.bootstrap_multiaddr, self.paused[:2])))
-        await launch.fund(cluster, [keeper])
-        await launch.join(cluster, [keeper], bond_wei)
-        self.keepers.append(keeper)
+        keeper = self.new_keeper(len(self.keepers))
+        await self.enrol([keeper], bond_wei, self.paused[:2])
         self.paused.append(keeper)
         return keeper
 
@@ -162,17 +155,6 @@ class CommitteeNetwork(WindDownNetwork):
 
     # the chains
 
-    async def read(self, chain: ChainId, contract: str, function: str, *arguments: object) -> Any:
-        """Call a view function."""
-        address = self.cluster.spec.chain(chain).contract(contract)
-        return await view(self.anvils[chain].rpc, contract, address, function, *arguments)
-
-    async def events(self, chain: ChainId, contract: str, name: str) -> list[dict[str, Any]]:
-        """Return the logs of a contract's event."""
-        query = {"fromBlock": "0x0", "topics": ["0x" + topic(contract, name).hex()]}
-        logs: list[dict[str, Any]] = await self.anvils[chain].rpc.call("eth_getLogs", [query])
-        return logs
-
     async def is_change_pending(self) -> list[bool]:
         """Return for each chain whether a committee change waits for its activation."""
         return [bool(await self.read(chain, "Committee", "ready_at")) for chain in CHAINS]
@@ -183,26 +165,24 @@ class CommitteeNetwork(WindDownNetwork):
         """Install the pending committee on some chains, as anyone may."""
         addresses = sorted(member.keys.address for member in members if member.keys)
         for chain in chains:
-            anvil = self.anvils[chain]
-            contract = self.cluster.spec.chain(chain).contract("Committee")
-            sender = BatchSender(anvil.rpc, chain, anvil.key(OUTSIDER))
+            contract = self.contract(chain, "Committee")
+            sender = BatchSender(self.anvils[chain].rpc, chain, mnemonic_key(OUTSIDER))
             await sender.send(transaction("Committee", contract, "activate", addresses))
 
     async def mine_first(self, selector: bytes, seconds: float) -> None:
         """Hold back the blocks, and then prefer one function of `Committee`, as a builder may."""
-        for anvil in self.anvils.values():
-            anvil.is_paused = True
-        await trio.sleep(seconds)
-        for chain, anvil in self.anvils.items():
-            contract = self.cluster.spec.chain(chain).contract("Committee") or b""
-            pool = (await anvil.rpc.call("txpool_content"))["pending"]
-            sent = [one for by_nonce in pool.values() for one in by_nonce.values()]
-            calls = [one for one in sent if one["to"] == "0x" + contract.hex()]
-            others = [one for one in calls if not one["input"].startswith("0x" + selector.hex())]
+        block_s = self.block_s[HUB]
+        mined_at = math.ceil((clock.now() + seconds) / block_s) * block_s
+        for chain in self.chains.values():
+            chain.thin_out(mined_at)
+        await trio.sleep(mined_at - clock.now() - 0.001)
+        for chain in self.chains.values():
+            contract = to_hex(self.contract(chain.id, "Committee"))
+            calls = [one for one in chain.pool.values() if one.to == contract]
+            others = [one for one in calls if not one.data.startswith(selector)]
             for one in others if len(others) < len(calls) else ():
-                await anvil.rpc.call("anvil_dropTransaction", [one["hash"]])
-            await anvil.mine()
-            anvil.is_paused = False
+                del chain.pool[one.sender, one.nonce]
+        await trio.sleep(0.002)
 
 
 def _save_quickly(path: Path, share: KeyShare, password: bytes, random: Any, *_: object) -> None:
@@ -224,4 +204,4 @@ def run_on_network(life: Callable[[CommitteeNetwork], Awaitable[None]], *, is_ol
         patch("keeper.devnet.cluster.POLL_S", 2.0),
         patch.dict(os.environ, COLUMNS="400"),
     ):
-        run_planned(CommitteeNetwork, MEMBERS, run, has_sandbox=False, has_operators=True)
+        run_planned(CommitteeNetwork(), run)

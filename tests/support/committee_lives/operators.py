@@ -28,8 +28,7 @@ from tests.support.committee_lives.previous_release import previous_command
 from tests.support.faults import clock
 from tests.support.faults.blocking import run_blocking
 from tests.support.in_process import exit_status, todays_program
-from tests.support.virtual_devnet.planned import HUB
-from tests.support.wind_down.network import ADMIN
+from tests.support.virtual_devnet.planned import ADMIN, HUB
 
 REPEAT_S = 30
 """An operator follows the same advice again after this long."""

@@ -35,7 +35,7 @@ class Traders:
             await self._net.as_owner(owner, f"account order ETH-USD {size} --no-wait {stop}")
 
         async def are_filled() -> bool:
-            await self._net.publish(self._net.price_usd)
+            await self._net.report_price(self._net.price_usd)
             return all([await self._size(owner) for owner in SIZES_ETH])
 
         if not await until(are_filled, 90, every_s=6):
@@ -59,7 +59,7 @@ class Traders:
 
     async def unpaid_usd(self) -> int:
         """Return the requested dollars that are not in the wallet; negative after too many."""
-        return self.requested_usd - round(await self._net.wallet_usd(self._net.owner(SAVER)))
+        return self.requested_usd - round(self._net.wallet_usd(self._net.owner(SAVER)))
 
     async def is_paid(self) -> bool:
         """Return whether every withdrawal is in the wallet."""

@@ -3,9 +3,11 @@
 Anvil holds the state, and mines only blocks with transactions, because it copies its state for
 each. The empty blocks between them are made here. Every header has a valid hash and the state root
 of anvil's newest block, so calls, logs, receipts and proofs are real. Requests to anvil block the
-event loop, so no virtual time passes in them.
+event loop, so no virtual time passes in them. Only a mined transaction sees anvil's own block
+number and block hashes, which contracts read just to judge evidence against a member.
 """
 
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -23,12 +25,15 @@ from keeper.chain.simulated import PRUNED_STATE
 from keeper.common.abi import calldata
 from keeper.common.crypto.ecdsa import signer_of
 from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
 from keeper.devnet import chains
-from keeper.devnet.chains import Anvil
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import AnvilClient, NodeError, encode_call, result_of
 from tests.support.faults.forks import PROCESS
+from tests.support.finality_steps import FinalitySteps
 
+Hex = bytes | str | None
+"""An address or data, as bytes or in hex. `ChainSpec.contract` can also return None."""
 GWEI = 10**9
 TX_FEE_CAP = 10**18
 """The default of geth's `rpc.txfeecap`, in wei. It applies to the gas limit at the max fee."""
@@ -42,16 +47,17 @@ _BLOCK_PARAMETER = {
 
 @dataclass(frozen=True, slots=True)
 class ChainRules:
-    """How a chain behaves. Fees are in wei, and `final_step` blocks become final at once."""
+    """How a chain behaves. Fees are in wei, and `finality` is in steps or a constant time in s."""
 
     block_ms: int
-    final_s: int
+    finality: FinalitySteps | int
     calm_fee: int
     crash_fee: int
     tip: int
     has_pool: bool = True
     """False if the sequencer refuses a transaction that it cannot include at once."""
-    final_step: int = 1
+    states: int = RECENT_STATES
+    """The number of recent blocks whose state a node keeps."""
 
 
 BASE_RULES = ChainRules(200, 1_080, GWEI // 200, 2_490_000_000, GWEI // 1_000)
@@ -132,6 +138,11 @@ class SignedTransaction:
         return SignedTransaction(raw, *names, nonce, tip, max_fee, gas, value, fields[7], to)
 
 
+def _hex(value: Hex) -> str:
+    assert value is not None, "the network lacks this contract"
+    return value if isinstance(value, str) else "0x" + value.hex()
+
+
 def _integer(number: int) -> bytes:
     return rlp.encode(rlp.integer(number))
 
@@ -139,15 +150,19 @@ def _integer(number: int) -> bytes:
 class WorldChain:
     """One chain. A story acts with `send` and reads the truth with `read`."""
 
-    def __init__(self, anvil: Anvil, rules: ChainRules) -> None:
-        self.id, self.rules = anvil.chain, rules
-        self.base_fee, self.halted = rules.calm_fee, False
+    def __init__(self, chain: ChainId, port: int, rules: ChainRules) -> None:
+        self.id = chain
+        self.rules = rules
+        self.base_fee = rules.calm_fee
+        self.halted = False
+        self._thin_until_ms = 0.0
+        self._thin_block_ms = math.inf
         self.pool: dict[tuple[str, int], SignedTransaction] = {}
         self.relayed: Callable[[], Sequence[SignedTransaction]] = tuple
         """Returns the transactions that a private relay offers for the next block, best first."""
         self.reverted: list[str] = []
         """The selectors of the story's own calls that failed."""
-        self._client = AnvilClient(anvil.port)
+        self._client = AnvilClient(port)
         self._edits = ""
         """What a story has changed without a block."""
         self.anvil("evm_setIntervalMining", 0)
@@ -178,6 +193,7 @@ class WorldChain:
         """Return anvil's own answer, or raise `NodeError`."""
         if method in ("anvil_setCode", "anvil_setStorageAt", "anvil_setBalance"):
             self._edits = blake2b(repr((self._edits, method, params)).encode()).hexdigest()
+            self._reads.clear()
         elif method == "evm_snapshot":
             self._shared = len(self._mined)
         return self._client.call(method, *params)
@@ -193,6 +209,8 @@ class WorldChain:
         state = f"{self.id} {self._mined[source]['hash']} {self._edits}".encode()
         key = blake2b(state + body, digest_size=16).digest()
         if key not in ANSWERS.known:
+            if len(ANSWERS.new) > ANSWERS.LIMIT:  # a long life passes nothing on
+                ANSWERS.learn({})
             ANSWERS.known[key] = ANSWERS.new[key] = self._client.post(body)
         return result_of(ANSWERS.known[key])
 
@@ -205,28 +223,65 @@ class WorldChain:
 
     # For stories
 
-    def send(self, sender: str, to: str, signature: str = "", *values: Any, wei: int = 0) -> None:
+    def send(self, sender: Hex, to: Hex, signature: Hex = "0x", *values: Any, wei: int = 0) -> None:
         """Include a call from any account in the next block, before the keeper's transactions.
 
-        `signature` can also be the whole call data in hex.
+        `signature` can also be the whole call data.
         """
         self.advance()
-        data = "0x" + calldata(signature, *values).hex() if "(" in signature else signature or "0x"
-        self._actions.append({"from": sender, "to": to, "data": data, "value": hex(wei)})
+        is_signature = isinstance(signature, str) and "(" in signature
+        data = _hex(calldata(str(signature), *values) if is_signature else signature)
+        self._actions.append(
+            {"from": _hex(sender), "to": _hex(to), "data": data, "value": hex(wei)}
+        )
 
-    def read(self, to: str, signature: str, *values: Any) -> list[int]:
+    def read(self, to: Hex, signature: str, *values: Any) -> list[int]:
         """Return the words of a view's result in the newest state."""
         self.advance()
         key = to, signature, repr(values)
         if key not in self._reads:
             data = "0x" + calldata(signature, *values).hex()
-            raw = self._at_newest("eth_call", {"to": to, "data": data})
+            raw = self._at_newest("eth_call", {"to": _hex(to), "data": data})
             self._reads[key] = [int(raw[at : at + 64], 16) for at in range(2, len(raw), 64)]
         return list(self._reads[key])
 
-    def balance(self, account: str) -> int:
+    def read_signed(self, to: Hex, signature: str, *values: Any) -> int:
+        """Return the first word of a view's result as a signed number."""
+        return int.from_bytes(self.read(to, signature, *values)[0].to_bytes(32), signed=True)
+
+    def call(self, method: str, *params: Any) -> Any:
+        """Return the answer of a node that has the newest block."""
+        return self.answer(method, params, self.head)
+
+    def events(self, address: Hex, *topics: bytes | None, first: int = 0) -> list[Any]:
+        """Return a contract's logs from a block on."""
+        words = [topic and _hex(topic) for topic in topics]
+        query = {"address": _hex(address), "topics": words, "fromBlock": hex(first)}
+        return self.logs(query, self.head) if first <= self.head else []
+
+    def time_of(self, log: dict[str, Any]) -> int:
+        """Return the timestamp of a log's block."""
+        return self.blocks[int(log["blockNumber"], 16)].at_ms // 1000
+
+    @property
+    def head(self) -> int:
+        """The number of the newest block that is due."""
+        self.advance()
+        return len(self.blocks) - 1
+
+    @property
+    def final_block(self) -> int:
+        """The number of the newest final block."""
+        return self._number("finalized", self.head)
+
+    def balance(self, account: Hex) -> int:
         """Return an account's native balance."""
-        return int(self._at_newest("eth_getBalance", account), 16)
+        return int(self._at_newest("eth_getBalance", _hex(account)), 16)
+
+    def set_balance(self, account: Hex, wei: int) -> None:
+        """Replace an account's native balance."""
+        self.advance()
+        self.anvil("anvil_setBalance", _hex(account), hex(wei))
 
     def has_open_revert(self, account: str) -> bool:
         """Return whether a transaction of an account has reverted in a block that is not final."""
@@ -248,14 +303,18 @@ class WorldChain:
         self.advance()
         self.halted = halted
 
+    def thin_out(self, until: float, every_s: float = math.inf) -> None:
+        """Make fewer blocks, or none, before a unix time. The pool still takes transactions."""
+        self.advance()
+        self._thin_until_ms = 1000 * until
+        self._thin_block_ms = 1000 * every_s
+
     def reorganize(self, seconds: float, without: str = "") -> None:
         """Replace the newest blocks that are not final. Only the story's calls are kept.
 
         `without` is the data, in hex, of a story's call that is dropped too.
         """
-        self.advance()
-        final = self._number("finalized", len(self.blocks) - 1)
-        keep = max(self.number_at(clock.now() - seconds), final) + 1
+        keep = max(self.final_block, self.number_at(clock.now() - seconds)) + 1
         source = self.blocks[keep - 1].source
         if source + 1 < self._shared:
             PROCESS.give_up_if_branch()
@@ -278,11 +337,12 @@ class WorldChain:
     def advance(self) -> None:
         """Add the blocks that are due."""
         step, now_ms = self.rules.block_ms, int(clock.now() * 1000)
-        due = range(self._time_ms - self._time_ms % step + step, now_ms + 1, step)
-        if not due:
+        slots = range(self._time_ms - self._time_ms % step + step, now_ms + 1, step)
+        if not slots:
             return
-        self._time_ms = due[-1]
-        if not self.halted:
+        self._time_ms = slots[-1]
+        due = [at for at in slots if at >= self._thin_until_ms or at % self._thin_block_ms < step]
+        if due and not self.halted:
             self._mine(due[0] // 1000)
             source = len(self._mined) - 1
             self.blocks += [Block(at_ms, source, self.base_fee, self._extra) for at_ms in due]
@@ -316,6 +376,9 @@ class WorldChain:
         self._mined_actions[len(self._mined)], self._actions = self._actions, []
         self._mined.append(self.anvil("eth_getBlockByNumber", "latest", False))
         self._reads.clear()
+        if left := [one for one in included if one.hash not in self._mined[-1]["transactions"]]:
+            self.anvil("anvil_dropAllTransactions")  # the block was full
+            self.pool |= {(one.sender, one.nonce): one for one in left}
 
     def _succeeds(self, one: SignedTransaction, timestamp: int) -> bool:
         """Return whether a transaction is valid and does not revert first in the next block."""
@@ -385,8 +448,11 @@ class WorldChain:
         if name in ("latest", "pending"):
             return head
         if name in ("finalized", "safe"):
-            final = self.number_at(self.blocks[head].at_ms / 1000 - self.rules.final_s)
-            return min(max(final - final % self.rules.final_step, self.settled), head)
+            if isinstance(finality := self.rules.finality, FinalitySteps):
+                final_s = (now := int(clock.now())) - finality.age_s(now)
+            else:
+                final_s = self.blocks[head].at_ms / 1000 - finality
+            return min(max(self.number_at(final_s), self.settled), head)
         if name == "earliest":
             return 0
         is_hash = len(name) == 66
@@ -439,12 +505,14 @@ class WorldChain:
         at = _BLOCK_PARAMETER[method]
         tag = params[at] if len(params) > at else "latest"
         number = self._number(tag, head)
-        if head - number >= RECENT_STATES:
+        if head - number >= self.rules.states:
             raise NodeError(PRUNED_STATE)
         block = self.blocks[number]
         params[at : at + 1] = [hex(block.source)]
         if method in ("eth_call", "eth_estimateGas"):
-            environment = {"number": hex(number), "time": hex(block.at_ms // 1000)}
+            is_current = tag == "pending" and head == len(self.blocks) - 1 and not self.halted
+            time_s = int(clock.now()) if is_current else block.at_ms // 1000
+            environment = {"number": hex(number), "time": hex(time_s)}
             overrides = params[2] if len(params) > 2 else {}
             params[2:] = overrides, environment | {"baseFeePerGas": hex(block.base_fee)}
         answer = self._ask(block.source, method, *params)
@@ -495,5 +563,7 @@ class WorldChain:
                 entry = self._ask(-1, method, *params)
                 known = entry and int(entry["blockNumber"], 16) <= self.blocks[head].source
                 return self._placed(entry) if known else None
+            case "debug_traceTransaction":
+                return self._ask(-1, method, *params)
             case _:
                 raise NodeError(f"the method {method} does not exist/is not available", -32601)

@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from enum import StrEnum
-from functools import partial
 from typing import Any
 
 from keeper.bridges import known
@@ -59,17 +58,19 @@ class Circle:
 
     Args:
         key: the attester's.
-        burns: for each domain, returns the logs of the burns that have at least an age in seconds.
+        by_domain: the chains.
         exceeded_limits: receives a line whenever a keeper passes the rate limit.
     """
 
     def __init__(
         self,
         key: bytes,
-        burns: Mapping[int | None, Callable[[float], list[Any]]],
+        by_domain: Mapping[int | None, WorldChain],
         exceeded_limits: Callable[[str], None],
     ) -> None:
-        self.delay_s, self._burns, self._report = float(ATTESTATION_S), burns, exceeded_limits
+        self.delay_s = float(ATTESTATION_S)
+        self._chains = by_domain
+        self._report = exceeded_limits
         self.outage: Outage | None = None
         self.outage_since = math.inf
         self._attester = CctpAttester(key, {})
@@ -100,9 +101,9 @@ class Circle:
         if "/fees/" in request.path:
             response = attester._fees("")
         else:
-            for domain, burns in self._burns.items():
+            for domain, chain in self._chains.items():
                 if request.path.endswith(f"/{domain}") and self.outage is not Outage.PAUSED:
-                    self._attest(burns)
+                    self._attest(chain)
             response = attester._answer(request.query)
         return HttpReply(response.body, response.status)
 
@@ -115,12 +116,12 @@ class Circle:
             self._report(f"Circle got more than {MAX_REQUESTS_PER_S} requests in a second")
         return now < self._blocked_until
 
-    def _attest(self, burns_of_age: Callable[[float], list[Any]]) -> None:
+    def _attest(self, chain: WorldChain) -> None:
         attested = self._attester.attested
         for age_s in (self.delay_s, max(self.delay_s, STANDARD_S)):
             burns = [
                 log
-                for log in burns_of_age(age_s)
+                for log in _burns(chain, age_s)
                 if attested.get(log["transactionHash"], [{}])[0].get("status") != "complete"
             ]
             for log in burns:
@@ -132,9 +133,7 @@ class WorldCircle(Circle):
     """The service for a world's chains, whose contracts it can pause."""
 
     def __init__(self, key: bytes, by_domain: Mapping[int | None, WorldChain], world: World):
-        burns = {domain: partial(_burns, chain) for domain, chain in by_domain.items()}
-        super().__init__(key, burns, lambda line: world.exceeded_limits.append(line))
-        self._chains = by_domain
+        super().__init__(key, by_domain, lambda line: world.exceeded_limits.append(line))
         world.bridges.append(self.undelivered_usd)
 
     def set_outage(self, outage: Outage | None) -> None:

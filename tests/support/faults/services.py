@@ -108,6 +108,11 @@ class Endpoint(Service):
                 rows.append({"jsonrpc": "2.0", "id": call["id"], "error": error.error})
         return HttpReply(json.encode(rows if request.body.startswith(b"[") else rows[0]))
 
+    def reply(self, request: HttpRequest) -> HttpReply:
+        """Answer a request without any fault."""
+        calls = [call for _, call in self.calls(request)]
+        return self.answer(request, calls, [lambda _, execute: execute()] * len(calls))
+
     def execute(self, request: HttpRequest, call: Any, head: int) -> Any:
         """Return the result of one call at a node's newest block, or raise `NodeError`."""
         return self.chain.answer(call["method"], call.get("params") or (), head)

@@ -76,7 +76,7 @@ class World:
 
     def add_chain(self, anvil: Anvil, rules: ChainRules) -> WorldChain:
         """Take over an anvil whose contracts are deployed. From now on, use only the result."""
-        self.chains.append(WorldChain(anvil, rules))
+        self.chains.append(WorldChain(anvil.chain, anvil.port, rules))
         return self.chains[-1]
 
     def add_endpoint(self, name: str, chain: WorldChain, port: int = 0) -> str:

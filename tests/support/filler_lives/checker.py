@@ -23,8 +23,9 @@ from policies.records.income import IncomeKind
 from tests.support.faults import clock
 from tests.support.filler_lives.plan import Fault, FaultKind, Plan
 from tests.support.filler_lives.transfers import Transfer, transfers_of
-from tests.support.filler_lives.world import CHAINS, USD, World
+from tests.support.filler_lives.world import CHAINS, World
 from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.virtual_devnet.planned import USD
 
 GOAL_S = 600
 STEP_S = 30

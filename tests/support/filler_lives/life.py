@@ -17,8 +17,9 @@ from tests.support.faults.circle import Outage
 from tests.support.filler_lives.checker import GOAL_S, STEP_S, Checker, LifeOutcome
 from tests.support.filler_lives.plan import ORDERS_S, Fault, FaultKind, Plan
 from tests.support.filler_lives.transfers import transfers_of
-from tests.support.filler_lives.world import ATTESTATION_S, USD, SetUp, World
-from tests.support.trader_lives.chains import FINAL_S
+from tests.support.filler_lives.world import ATTESTATION_S, SetUp, World
+from tests.support.trader_lives.world import FINAL_S
+from tests.support.virtual_devnet.planned import USD
 
 SLOW_S = 1_500
 """The time that a slow bridge takes for an attestation."""

@@ -6,7 +6,8 @@ from enum import StrEnum
 from random import Random
 
 from keeper.common.units import ChainId
-from tests.support.filler_lives.world import CHAINS, USD, Order
+from tests.support.filler_lives.world import CHAINS, Order
+from tests.support.virtual_devnet.planned import USD
 
 MINUTE_S = 60
 FUNDS = 200_000 * USD

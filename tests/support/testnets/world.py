@@ -40,7 +40,7 @@ from tests.support.testnets.chains import (
     Sepolia,
     Testnet,
 )
-from tests.support.trader_lives import commands
+from tests.support.virtual_devnet import commands
 from tests.support.virtual_devnet.geths import virtual_geths
 from tests.support.virtual_devnet.rig import virtual_keepers
 

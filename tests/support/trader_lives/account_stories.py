@@ -24,13 +24,11 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from tests.support.figures import at_least, at_most, figure
 from tests.support.resource_usage import progress
-from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
 from tests.support.trader_lives.feeds import differing_feeds
 from tests.support.trader_lives.life import Life, Start
 from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import (
-    DAY_S,
     FIRST_VENUE,
     MARKET,
     SECOND_MARKET,
@@ -39,6 +37,7 @@ from tests.support.trader_lives.world import (
     World,
     run_in_world,
 )
+from tests.support.virtual_devnet.planned import DAY_S
 
 START = Start(0, CURRENT_VERSION, ("USDC",), 10_000)
 UNTIDY = Setting(
@@ -84,8 +83,8 @@ async def cover(world: World) -> None:
     assert world.member.keys is not None
     for venue in (FIRST_VENUE, SECOND_VENUE):
         for role in SenderRole:
-            sender = hex_of(role_address(world.member.keys.operator, role))
-            world.chains[venue].call("anvil_setBalance", sender, "0x0")
+            sender = role_address(world.member.keys.operator, role)
+            world.chains[venue].set_balance(sender, 0)
     await world.skip(price_factor=1.8)
     await life.compare()
     outcome, pools = life.checker.outcome, (await life.checker.sealed())["pools"]
@@ -108,7 +107,9 @@ async def cancel(world: World) -> None:
             nonlocal known_at
             await trio.sleep(wait_s)
             world.move_price(0.98)
-            known_at = world.chains[FIRST_VENUE].times[-1] + world.setting.venue_block_s
+            known_at = (
+                world.chains[FIRST_VENUE].blocks[-1].at_ms / 1000 + world.setting.venue_block_s
+            )
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fall, 42 + 4.3 * phase)  # after the order's delay

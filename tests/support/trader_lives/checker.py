@@ -19,6 +19,7 @@ from fractions import Fraction
 from typing import Any
 from unittest.mock import patch
 
+from keeper.chain.evm.codec import to_hex
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId, symbol
@@ -37,9 +38,9 @@ from keeper.snapshot.clearing.pools import pool_credit
 from keeper.snapshot.clearing.pools.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.decisions import Context
 from tests.support.faults import clock
-from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.owner import Attempt, Owner
-from tests.support.trader_lives.world import DECIMALS, MARKET, SECOND_MARKET, VENUES, World
+from tests.support.trader_lives.world import MARKET, SECOND_MARKET, VENUES, World
+from tests.support.virtual_devnet.planned import DECIMALS
 
 HEALTH_TOLERANCE = 0.01
 SUM_TOLERANCE_UUSD = PPM
@@ -125,7 +126,9 @@ class Checker:
     def position(self, venue: ChainId, market: str = MARKET) -> int:
         """Return the signed size at a venue."""
         chain, arguments = self._world.chains[venue], (self._owner.account, symbol(market))
-        return chain.read(self._contract(venue, "Perps"), "position(bytes32,bytes32)", *arguments)
+        return chain.read_signed(
+            self._contract(venue, "Perps"), "position(bytes32,bytes32)", *arguments
+        )
 
     def positions(self) -> dict[ChainId, int]:
         """Return the open positions in ether."""
@@ -142,12 +145,12 @@ class Checker:
         lost = 0
         for venue in VENUES:
             chain, total, paid = self._world.chains[venue], 0, Counter[str]()
-            for log in chain.logs(self._contract(venue, "Perps"), None, self._owner.account):
+            for log in chain.events(self._contract(venue, "Perps"), None, self._owner.account):
                 event, data = log["topics"][0], bytes.fromhex(log["data"][2:])
-                if event == hex_of(REALISED_TOPIC):
+                if event == to_hex(REALISED_TOPIC):
                     paid[log["transactionHash"]] += total - signed(data, 0)
                     total = signed(data, 0)
-                elif event == hex_of(FILLED_TOPIC):
+                elif event == to_hex(FILLED_TOPIC):
                     fee = paid.pop(log["transactionHash"], 0)
                     lost += 0 if signed(data, 2) else fee
         return lost
@@ -156,7 +159,9 @@ class Checker:
         """Return the µUSD of funding that positions would have paid since their markets began."""
         getter = "funding_index(bytes32)", symbol(MARKET)
         return sum(
-            size * self._world.chains[venue].read(self._contract(venue, "Perps"), *getter) // 10**12
+            size
+            * self._world.chains[venue].read_signed(self._contract(venue, "Perps"), *getter)
+            // 10**12
             for venue, size in sizes.items()
         )
 
@@ -164,35 +169,37 @@ class Checker:
         """Return how many awards against the account were executed."""
         topics = EXECUTED_TOPIC, None, self._owner.account
         chains = self._world.chains
-        return sum(len(chains[at].logs(self._contract(at, "Awards"), *topics)) for at in VENUES)
+        return sum(len(chains[at].events(self._contract(at, "Awards"), *topics)) for at in VENUES)
 
     def orders(self) -> int:
         """Return how many orders the account has placed."""
         chains, topics = self._world.chains, (ORDERED_TOPIC, self._owner.account)
-        return sum(len(chains[at].logs(self._contract(at, "Perps"), *topics)) for at in VENUES)
+        return sum(len(chains[at].events(self._contract(at, "Perps"), *topics)) for at in VENUES)
 
     def has_order(self) -> bool:
         """Return whether an order waits for its price."""
         chains, account = self._world.chains, self._owner.account
         return any(
-            chains[venue].read(self._contract(venue, "Perps"), "waiting(bytes32)", account)
+            chains[venue].read_signed(self._contract(venue, "Perps"), "waiting(bytes32)", account)
             for venue in VENUES
         )
 
     def balance(self, chain: ChainId, token: str) -> int:
         """Return the account's tokens in a vault."""
         vault, arguments = self._contract(chain, "Vault"), (self._owner.account, self._token(token))
-        return self._world.chains[chain].read(vault, "balance_of(bytes32,address)", *arguments)
+        return self._world.chains[chain].read_signed(
+            vault, "balance_of(bytes32,address)", *arguments
+        )
 
     def wallet(self, chain: ChainId, token: str) -> int:
         """Return the owner's own tokens."""
         node = self._world.chains[chain]
-        return node.read(self._token(token), "balanceOf(address)", self._owner.address)
+        return node.read_signed(self._token(token), "balanceOf(address)", self._owner.address)
 
     def withdrawn(self, chain: ChainId, token: str) -> int:
         """Return all tokens that a vault has sent to the owner."""
         words = (word(self._contract(chain, "Vault")), word(self._owner.address))
-        logs = self._world.chains[chain].logs(self._token(token), _TRANSFER, *words)
+        logs = self._world.chains[chain].events(self._token(token), _TRANSFER, *words)
         return sum(int(log["data"], 16) for log in logs)
 
     def _token(self, name: str) -> bytes:
@@ -206,19 +213,18 @@ class Checker:
         """Return how many deposits, withdrawals and trades the account has had."""
         count, account = 0, self._owner.account
         for chain in self._world.chains.values():
-            chain.catch_up()
             first, vault = (chain.final_block + 1) * unfinal, self._contract(chain.id, "Vault")
             for name, token in self._world.tokens.items():
-                logs = chain.logs(token, _TRANSFER, word(self._owner.address), first=first)
+                logs = chain.events(token, _TRANSFER, word(self._owner.address), first=first)
                 count += sum(int(log["data"], 16) > _CENTS[name] for log in logs)
-            count += len(chain.logs(vault, WITHDRAW_REQUESTED_TOPIC, account, first=first))
+            count += len(chain.events(vault, WITHDRAW_REQUESTED_TOPIC, account, first=first))
             if venue := self._contract(chain.id, "Perps"):
-                count += len(chain.logs(venue, POSITION_TOPIC, account, first=first))
+                count += len(chain.events(venue, POSITION_TOPIC, account, first=first))
         return count
 
     async def sealed(self) -> dict[str, Any]:
         """Return the member's `/account`; it has no legs if the member does not know it."""
-        answer = await self._world.ask(f"/account?id={hex_of(self._owner.account)}")
+        answer = await self._world.ask(f"/account?id={to_hex(self._owner.account)}")
         assert answer is not None, "the member does not answer"
         return {"legs": []} | dict(answer)
 
@@ -230,14 +236,14 @@ class Checker:
 
     async def lent(self, key: str = "yours_uusd") -> dict[ChainId, int]:
         """Return the value of the account's shares in each pool that has some."""
-        answer = await self._world.ask(f"/pools?id={hex_of(self._owner.account)}")
+        answer = await self._world.ask(f"/pools?id={to_hex(self._owner.account)}")
         return {pool["chain"]: pool[key] for pool in answer["pools"] if pool.get(key)}
 
     async def profit(self) -> tuple[int, int]:
         """Return a closed account's profit, and the value of its payments in WETH, in µUSD."""
         legs, account = (await self.sealed())["legs"], self._owner.account
         profit = sum(leg["quote_uusd"] for leg in legs) + sum((await self.lent()).values())
-        basis = await self._world.ask(f"/account?id={hex_of(account)}&full=1")
+        basis = await self._world.ask(f"/account?id={to_hex(account)}&full=1")
         profit += sum(row.get("omitted_uusd", 0) for row in (basis or {}).get("cut", ()))
         transfers = list(self._transfers())
         in_ether = sum(abs(value) for value, ether_time in transfers if ether_time)
@@ -259,14 +265,14 @@ class Checker:
         """Yield the signed µUSD of each final payment and payout, with its time if it is WETH."""
         account = self._owner.account
         for chain in self._world.chains.values():
-            for log in chain.logs(self._contract(chain.id, "Vault"), GIVEN_TOPIC):
+            for log in chain.events(self._contract(chain.id, "Vault"), GIVEN_TOPIC):
                 data, block = bytes.fromhex(log["data"][2:]), int(log["blockNumber"], 16)
                 source, value = data[32:64], int.from_bytes(data[96:])
-                sign = (log["topics"][2] == hex_of(account)) - (source == account)
+                sign = (log["topics"][2] == to_hex(account)) - (source == account)
                 if not sign or not any(source) or block > chain.final_block:
                     continue
                 if data[76:96] == self._token("WETH"):
-                    at = chain.times[block]
+                    at = chain.time_of(log)
                     yield sign * int(value * self._world.price_at(at) / 10**12), at
                 else:
                     yield sign * value, 0
@@ -312,20 +318,20 @@ class Checker:
             self._contract(preview["chain"], "Perps"),
         )
         numbers = {result.get("number") for result in results}
-        logs = chain.logs(venue, FILLED_TOPIC, self._owner.account)
+        logs = chain.events(venue, FILLED_TOPIC, self._owner.account)
         rows = (bytes.fromhex(log["data"][2:]) for log in logs)
         sizes = [signed(row, 2) for row in rows if signed(row, 0) in numbers]
         if sum(sizes) != preview["size"] or len(sizes) != len(results):
             return  # other orders have changed the position since the preview
         call = {
-            "to": hex_of(venue),
-            "data": hex_of(encode_call("Perps", "market", symbol(preview["market"]))),
+            "to": to_hex(venue),
+            "data": to_hex(encode_call("Perps", "market", symbol(preview["market"]))),
         }
         terms = bytes.fromhex(chain.call("eth_call", call, "latest")[2:])
         unit, fee_ppm = 10 ** (signed(terms, 3) + 2), signed(terms, 6)
         price_e8 = preview["expected_price_e8"] or preview["price_e8"]
         charged = sum(abs(size) for size in sizes) * price_e8 // unit * fee_ppm // PPM
-        charged += len(sizes) * chain.read(venue, "fill_fee()")
+        charged += len(sizes) * chain.read_signed(venue, "fill_fee()")
         self.outcome.fees += 1
         evidence = f"the preview's fee is {preview['fees_uusd']} µUSD, and the venue's {charged}"
         self.require(abs(charged - preview["fees_uusd"]) <= FEE_TOLERANCE_UUSD, "Offer", evidence)

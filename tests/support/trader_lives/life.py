@@ -22,11 +22,7 @@ from tests.support.trader_lives.stops import Stops
 from tests.support.trader_lives.untidy import Untidy
 from tests.support.trader_lives.watcher import GRACE_S, Watcher
 from tests.support.trader_lives.world import (
-    BITCOIN_USD,
     BUSY_ROUND_S,
-    DAY_S,
-    DECIMALS,
-    HOUR_S,
     HUB,
     MARKET,
     QUIET_ROUND_S,
@@ -36,6 +32,7 @@ from tests.support.trader_lives.world import (
     Setting,
     World,
 )
+from tests.support.virtual_devnet.planned import BITCOIN_USD, DAY_S, DECIMALS, HOUR_S
 
 CONTRACT_VERSIONS = (7, 4, 5, 7, 7, 6, 7)
 TIDY_CONTRACT_VERSIONS = (7, 4, 6)
@@ -479,7 +476,7 @@ class Life:
         units = millionths * 10 ** (DECIMALS[token] - 6)
         self.world.mint(chain, token, self.owner.address, units)
         self.checker.minted[chain, token] += units
-        await trio.sleep(self.world.chains[chain].block_s)
+        await trio.sleep(self.world.block_s[chain])
         before = self.checker.changes()
         amount = f"{millionths / PPM:.6f}"
         attempt = await self.owner.press("deposit", chain=chain, token=token, amount=amount)

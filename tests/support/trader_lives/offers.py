@@ -5,7 +5,8 @@ import re
 from keeper.common.units import PPM, ChainId
 from tests.support.trader_lives.checker import Checker
 from tests.support.trader_lives.owner import Attempt, Owner
-from tests.support.trader_lives.world import DECIMALS, MARKET, VENUES, World
+from tests.support.trader_lives.world import MARKET, VENUES, World
+from tests.support.virtual_devnet.planned import DECIMALS
 
 _OFFER = re.compile(r"(?:at most|or order|covers only|has only|size is only) (\$?[\d,.]*\d)")
 TOO_MUCH = "1000000000"

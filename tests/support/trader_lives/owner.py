@@ -10,15 +10,16 @@ import msgspec
 from coincurve import PrivateKey
 
 from keeper.chain.bitcoin.encoding import locking_script
+from keeper.chain.evm.codec import to_hex
 from keeper.common.errors import FlowkeeperError
 from keeper.common.hashing import keccak
 from keeper.settings.keys import address_of
 from keeper.trader import Client, TraderIntent
 from keeper.trader.page.forms import AnyForm
 from tests.support.bitcoin.daemon import NETWORK
-from tests.support.trader_lives import commands
-from tests.support.trader_lives.chains import hex_of
-from tests.support.trader_lives.world import World, write_private
+from tests.support.trader_lives.world import World
+from tests.support.virtual_devnet import commands
+from tests.support.virtual_devnet.planned import write_private
 
 BITCOIN_ADDRESS = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 """The owner's own, which is BIP 173's example."""
@@ -65,7 +66,7 @@ class Owner:
         self.progress: Callable[[str], None] = lambda _: None
         write_private(self._key_file, key.hex())
         for chain in world.chains.values():
-            chain.call("anvil_setBalance", hex_of(self.address), hex(10**19))
+            chain.set_balance(self.address, 10**19)
 
     async def use[T](self, work: Callable[[Client], T]) -> T:
         """Return the result of some calls to the Python client."""
@@ -145,7 +146,7 @@ class Owner:
         await self._bitcoin(f"register {public} --key {self._key_file} --network net.json")
         for _ in range(2):  # the hub finalizes the key, and then a Bitcoin block names it
             await self._world.skip()
-        found = json.loads(await self._bitcoin(f"address {hex_of(self.address)} --json"))
+        found = json.loads(await self._bitcoin(f"address {to_hex(self.address)} --json"))
         self._world.daemon.pay(locking_script(NETWORK, found["address"]), satoshis)
 
     async def withdraw_bitcoin(self, satoshis: int) -> None:

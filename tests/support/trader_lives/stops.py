@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
+from keeper.chain.evm.codec import to_hex
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import (
@@ -14,7 +15,6 @@ from keeper.contracts.records.perps import (
     POSITION_TOPIC,
     TRIGGER_SET_TOPIC,
 )
-from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.checker import Checker
 from tests.support.trader_lives.owner import Attempt, Owner
 from tests.support.trader_lives.world import (
@@ -151,7 +151,7 @@ class Stops:
     def _stored(self) -> Slots:
         slot = 2 * self._world.setting.has_second_market  # a venue sorts its markets
         prices = {
-            (venue, side): self._world.chains[venue].read(
+            (venue, side): self._world.chains[venue].read_signed(
                 self._contract(venue), "triggers(bytes32,uint256)", self._owner.account, slot + side
             )
             % 2**64
@@ -255,7 +255,7 @@ class Stops:
             sides = dict[int, int]()
             is_closed = False
             chain = self._world.chains[venue]
-            for log in chain.logs(self._contract(venue), None, self._owner.account):
+            for log in chain.events(self._contract(venue), None, self._owner.account):
                 event = bytes.fromhex(log["topics"][0][2:])
                 data = bytes.fromhex(log["data"][2:])
                 if is_closed and event in (TRIGGER_SET_TOPIC, ORDERED_TOPIC) and any(data):
@@ -263,7 +263,7 @@ class Stops:
                     is_closed = False
                 if event == TRIGGER_SET_TOPIC and any(data):
                     armed.add(int(log["topics"][2], 16) % 2)
-                elif event == POSITION_TOPIC and log["topics"][2] == hex_of(symbol(MARKET)):
+                elif event == POSITION_TOPIC and log["topics"][2] == to_hex(symbol(MARKET)):
                     is_closed = not signed(data, 0)
                 elif event == ORDERED_TOPIC and unsigned(data, 4) // 2 == TRIGGER_LIMIT // 2:
                     sides[unsigned(data, 0)] = unsigned(data, 4) % 2

@@ -7,25 +7,25 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from keeper.chain.evm.codec import to_hex
 from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
-from tests.support.trader_lives.chains import FINAL_S, hex_of
-from tests.support.trader_lives.commands import keeper
 from tests.support.trader_lives.owner import Attempt
 from tests.support.trader_lives.watcher import Reading
 from tests.support.trader_lives.world import (
     BUSY_ROUND_S,
-    DAY_S,
-    HOUR_S,
+    FINAL_S,
     MARKET,
     QUIET_ROUND_S,
     SECOND_MARKET,
+    STRANGER,
     TICK_S,
     VENUES,
-    write_private,
 )
+from tests.support.virtual_devnet.commands import keeper
+from tests.support.virtual_devnet.planned import DAY_S, HOUR_S, write_private
 
 if TYPE_CHECKING:
     from tests.support.trader_lives.life import Life
@@ -220,7 +220,7 @@ class Untidy:
         dollars = round(abs(size) / 10**8 * self._world.price / 4, 2)
         async with self._life.trading():
             await self._owner.use(lambda client: client.credit(f"{dollars:.2f}", chain=other))
-        leg = {"payer": hex_of(self._owner.address), "market": MARKET, "amount": abs(size)}
+        leg = {"payer": to_hex(self._owner.address), "market": MARKET, "amount": abs(size)}
         opening = {"chain": other, "opens": "long" if size > 0 else "short"}
         write_private("legs.json", json.dumps([leg | {"chain": venue}, leg | opening]))
         await keeper("trade flow draft legs.json --out flow.json --network net.json")
@@ -291,7 +291,7 @@ class Untidy:
         checker.require(opening.state != "completed", "Safety", f"a stale price: {opening}")
         if checker.position(venue):  # anyone may call, if members have not
             call = encode_call("Perps", "wind_down", self._owner.account, symbol(MARKET))
-            world.chains[venue].send(world.spec.chain(venue).contract("Perps"), call)
+            world.chains[venue].send(STRANGER, world.contract(venue, "Perps"), call)
         await trio.sleep(6 * TICK_S)
         checker.require(not checker.position(venue), "Recovery", "a retired feed locks a position")
         world.frozen_feeds = ()

@@ -1,10 +1,14 @@
-"""Let anvil mine on virtual time. Its requests block the event loop, so no time passes in them."""
+"""Let the anvils of `keeper devnet` follow virtual time, and serve stand-ins at loopback ports.
+
+A devnet mines, saves, forks and reorganizes its anvils itself, so it cannot use `WorldChain`.
+Requests block the event loop, so no time passes in them.
+"""
 
 import json
 import re
 import select
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
@@ -19,6 +23,8 @@ from tests.support.finality_steps import FinalitySteps
 
 LATENCY_S = 0.001
 """A loop that asks without a pause would otherwise stop the clock."""
+PORTS: dict[int, Callable[[], trio.abc.Stream]] = {}
+"""How to connect to each port that has a stand-in."""
 _ANVIL_PRUNED = re.compile(rb'"code":-32602,"message":"BlockOutOfRangeError\D*(\d+)\D*(\d+)"')
 
 
@@ -28,9 +34,9 @@ def _as_geth(error: re.Match[bytes]) -> bytes:
     return b'"code":-32000,"message":"%s"' % text.encode()
 
 
-def with_geth_errors(body: bytes) -> bytes:
-    """Return anvil's response with each refusal of old state in geth's words."""
-    return _ANVIL_PRUNED.sub(_as_geth, body)
+def serve(port: int, answer: Callable[[HttpRequest], HttpReply], latency_s: float) -> None:
+    """Let a stand-in answer the new connections to a port."""
+    PORTS[port] = lambda: Connection(lambda request: lambda: answer(request), latency_s)
 
 
 class _VirtualAnvil:
@@ -57,7 +63,7 @@ class _VirtualAnvil:
         body = self._client.post(self._with_final_block(request.body))
         if self._automines and b'"eth_send' in request.body:
             self._client.call("evm_mine")
-        return HttpReply(with_geth_errors(body))
+        return HttpReply(_ANVIL_PRUNED.sub(_as_geth, body))
 
     def _with_final_block(self, body: bytes) -> bytes:
         if self._steps is None or b'"finalized"' not in body:
@@ -95,7 +101,6 @@ def virtual_anvils(
 
     `steps` replaces the chains' finality.
     """
-    anvils = dict[int, _VirtualAnvil]()
     open_process, open_stream = trio.lowlevel.open_process, trio.open_tcp_stream
 
     async def start(command: Sequence[str], **options: Any) -> trio.Process:
@@ -107,13 +112,12 @@ def virtual_anvils(
             words += "--timestamp", str(int(clock.now()))
         process, port = await open_process(words, **options), int(words[words.index("--port") + 1])
         automines = "--no-mining" not in command
-        anvils[port] = _VirtualAnvil(_connect(process, port), steps, automines=automines)
+        anvil = _VirtualAnvil(_connect(process, port), steps, automines=automines)
+        serve(port, anvil.answer, latency_s)
         return process
 
     async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:
-        if port not in anvils:
-            return await open_stream(host, port, **options)
-        return Connection(lambda request: lambda: anvils[port].answer(request), latency_s)
+        return PORTS[port]() if port in PORTS else await open_stream(host, port, **options)
 
     with patch("trio.lowlevel.open_process", start), patch("trio.open_tcp_stream", connect):
         yield

@@ -23,11 +23,6 @@ from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes
 from tests.support.virtual_devnet.socket_clock import SocketClock, instant_exits
 
 
-def start_of_step(steps: FinalitySteps) -> float:
-    """Return when the present step of finality began, so that every run has the same phase."""
-    return clock.now() // steps.step_s * steps.step_s
-
-
 @contextmanager
 def scratch_folder() -> Iterator[Path]:
     """Work in a temporary folder, which also holds the state of the traders' clients."""

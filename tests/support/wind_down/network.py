@@ -4,11 +4,10 @@ A cut moves only at a step of finality. The keepers therefore run for a short ti
 that matters, and are stopped in between, while the chains make long blocks.
 """
 
-# A thread for file access would let virtual time pass.
 import json
 import re
 import shutil
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import cached_property, partial
 from pathlib import Path
 from string import Template
@@ -17,23 +16,27 @@ from typing import Any
 import trio
 
 from keeper.common.units import ChainId, symbol
-from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
+from keeper.contracts.records.positions import SystemAccount
 from keeper.devnet import launch
-from keeper.devnet.chains import Anvil, free_port
-from keeper.devnet.cluster import KeeperProcess
-from keeper.network.deploy.contract_calls import creation, transaction, view
+from keeper.network.deploy.contract_calls import transaction
 from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.web.client import get_json
 from tests.support.faults import clock
-from tests.support.finality_steps import FinalitySteps
+from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.in_process import attempt, output_of
 from tests.support.manual import examples_of
-from tests.support.virtual_devnet.planned import HUB, PRICE_USD, VENUE, PlannedNetwork, with_row
+from tests.support.virtual_devnet.planned import (
+    ADMIN,
+    DECIMALS,
+    FOUNDER,
+    HUB,
+    PRICE_USD,
+    VENUE,
+    PlannedNetwork,
+)
 
-HOUR_S, DAY_S = 3_600, 86_400
-ADMIN, LENDER = 0, 1
-"""Accounts of the chains' mnemonic. The lender is also the founder, and 2 to 9 are traders."""
-DECIMALS = {"USDC": 6, "WETH": 18}
+LENDER = FOUNDER
+"""The accounts 2 to 9 are traders."""
 INSURANCE_USD = 200_000
 AWAKE_S = 16
 """How long keepers run after their first seal: for a netting, its transactions and their blocks."""
@@ -46,27 +49,21 @@ class WindDownNetwork(PlannedNetwork):
     """A network with the parameters "main", USDC and WETH as collateral, and one venue."""
 
     block_s = BLOCK_S
+    weth_chains: Collection[ChainId] = (HUB,)
+    has_operators = True
 
-    def __init__(self, anvils: dict[ChainId, Anvil], steps: FinalitySteps) -> None:
-        super().__init__(anvils, steps)
+    def __init__(self, members: int, steps: FinalitySteps = ETHEREUM_STEPS) -> None:
+        super().__init__(members, steps)
         self.price_usd = PRICE_USD
-        self.final_s = steps.lag_s + steps.step_s + BLOCK_S[HUB]
-        self.tokens: dict[str, bytes] = {}
         self.has_stopped_feed = False
         """Whether the venue's feed of ether publishes nothing."""
         self.typed = set[str]()
-        Path(f"{ADMIN}.key").touch(0o600)
-        Path(f"{ADMIN}.key").write_text(anvils[HUB].key(ADMIN).hex())
 
     # commands
 
     async def run(self, line: str, statuses: Sequence[int] = (0,)) -> str:
         """Run a command that must end with one of these statuses, and return its output."""
         return await output_of(line, statuses=statuses)
-
-    async def as_owner(self, owner: int, line: str) -> str:
-        """Run a command of `keeper trade`."""
-        return await self.run(f"trade {line} --network net.json {self.endpoints} --key {owner}.key")
 
     async def run_while_settling(self, line: str) -> str:
         """Run a command that may wait for finality, and let that time pass cheaply."""
@@ -118,11 +115,8 @@ class WindDownNetwork(PlannedNetwork):
         regular_from = moment - 1.5 * self.final_s
         long_s = (regular_from - clock.now()) / LONG_BLOCKS
         if long_s > BLOCK_S[HUB]:
-            for anvil in self.anvils.values():
-                anvil.block_s = long_s
-            await trio.sleep(LONG_BLOCKS * long_s)
-            for chain, anvil in self.anvils.items():
-                anvil.block_s = BLOCK_S[chain]
+            for chain in self.chains.values():
+                chain.thin_out(regular_from, long_s)
         await trio.sleep(max(0.0, moment - clock.now()))
 
     @property
@@ -160,11 +154,12 @@ class WindDownNetwork(PlannedNetwork):
 
     async def publish_prices(self) -> None:
         """Publish a round of every feed."""
-        for chain in self.cluster.spec.chains:
+        stopped = VENUE, self.feeds["ETH"]
+        for chain in self.spec.chains:
             prices = {
                 feed.address: 1 if feed.market.startswith(b"USDC") else self.price_usd
                 for feed in chain.feeds
-                if not (self.has_stopped_feed and (chain.id, feed.address) == self._venue_feed)
+                if not (self.has_stopped_feed and (chain.id, feed.address) == stopped)
             }
             observed = int(clock.now()) - 1
             await self.wallets[chain.id].send(
@@ -174,39 +169,11 @@ class WindDownNetwork(PlannedNetwork):
                 )
             )
 
-    @property
-    def _venue_feed(self) -> tuple[ChainId, bytes]:
-        return VENUE, self.ether_feed
-
     # the founding
-
-    async def edit_plan(self, plan: str) -> str:
-        """Add WETH on the hub."""
-        (created,) = await self.wallets[HUB].send(creation("DevToken", "WETH", "WETH", 18))
-        self.tokens = {"USDC": self.token, "WETH": created.contract or b""}
-        address, feed = self.tokens["WETH"].hex(), self.ether_feed.hex()
-        row = f'WETH = {{ address = "0x{address}", feed = "0x{feed}" }}\n'
-        return with_row(plan, f"chains.{HUB}.tokens", row)
 
     async def wait_for_finality(self) -> None:
         """Let the present blocks become final."""
         await self._mine_until(self._next_final_at)
-
-    async def deposit(self, owner: int, amount: int, token: str = "USDC") -> None:
-        """Give an owner tokens, which it deposits."""
-        units = amount * 10 ** DECIMALS[token]
-        mint = transaction("DevToken", self.tokens[token], "mint", self.owner(owner), units)
-        await self.wallets[HUB].send(mint)
-        await self.as_owner(owner, f"account deposit {amount} {token} --chain {HUB}")
-
-    async def give(self, account: bytes, dollars: int) -> None:
-        """Deposit USDC for an account that has no key here."""
-        wallet, vault, units = self.wallets[HUB], self.vault, dollars * 10**6
-        await wallet.send(
-            transaction("DevToken", self.token, "mint", wallet.address, units),
-            transaction("DevToken", self.token, "approve", vault, units),
-            transaction("Vault", vault, "deposit_for", account, self.token, units),
-        )
 
     async def lend(self, owner: int, dollars: int) -> None:
         """Deposit, and lend all of it to the pool."""
@@ -215,17 +182,13 @@ class WindDownNetwork(PlannedNetwork):
 
     async def add_keeper_without_seat(self, earnings_usd: int) -> None:
         """Add a keeper that is not on the list of members."""
-        cluster, index = self.cluster, len(self.cluster.keepers)
-        keeper = KeeperProcess(index, cluster.folder / f"keeper-{index}", free_port(), free_port())
-        launch.make_home(cluster, keeper, (launch.bootstrap_multiaddr(cluster.keepers[0]),))
-        await launch.fund(cluster, [keeper])
-        await launch.join(cluster, [keeper], launch.BOND_WEI // 10)
-        cluster.keepers.append(keeper)
-        await self.give(self.account_of(keeper), earnings_usd)
+        keeper = self.new_keeper(len(self.cluster.keepers))
+        await self.enrol([keeper], launch.BOND_WEI // 10)
+        await self.donate(self.account_of(keeper), earnings_usd)
 
     async def begin(self, lent_usd: int) -> None:
         """Fund the insurance and the pool, and found the network."""
-        await self.give(self.system(SystemAccount.INSURANCE), INSURANCE_USD)
+        await self.donate(self.system(SystemAccount.INSURANCE), INSURANCE_USD)
         await self.lend(LENDER, lent_usd)
         await self.found()
 
@@ -251,8 +214,7 @@ class WindDownNetwork(PlannedNetwork):
         await self._fill(dict.fromkeys(sizes, 0))
 
     async def _fill(self, sizes: dict[int, int]) -> None:
-        venue = self.cluster.spec.chain(VENUE).contract("Perps")
-        position = partial(view, self.anvils[VENUE].rpc, "Perps", venue, "position")
+        position = partial(self.read, VENUE, "Perps", "position")
         for _ in range(8):
             await trio.sleep(12)
             await self.publish_prices()
@@ -302,52 +264,23 @@ class WindDownNetwork(PlannedNetwork):
 
     # readings
 
-    @property
-    def members(self) -> list[KeeperProcess]:
-        """The keepers with a seat."""
-        return self.cluster.keepers[: self.cluster.spec.committee_size]
-
-    @property
-    def vault(self) -> bytes:
-        """The hub's vault."""
-        return self.cluster.spec.chain(HUB).vault
-
-    @property
-    def pool(self) -> bytes:
-        """The pool's account."""
-        return pool_account(self.cluster.spec, VENUE)
-
-    def system(self, which: SystemAccount) -> bytes:
-        """Return a system account."""
-        return system_account(self.cluster.spec, which)
-
-    def account_of(self, who: int | KeeperProcess) -> bytes:
-        """Return the margin account of an owner or a keeper."""
-        if isinstance(who, int):
-            return self.cluster.spec.account(self.owner(who))
-        assert who.keys is not None
-        return self.cluster.spec.account(who.keys.address)
-
     def _usd(self, token: str, units: int) -> float:
         return float(units / 10 ** DECIMALS[token] * (1 if token == "USDC" else self.price_usd))
 
     async def held(self, account: bytes) -> dict[str, float]:
         """Return the dollars of each token that the vault holds for an account."""
-        balance = partial(view, self.anvils[HUB].rpc, "Vault", self.vault, "balance_of", account)
+        balance = partial(self.read, HUB, "Vault", "balance_of", account)
         return {name: self._usd(name, await balance(at)) for name, at in self.tokens.items()}
 
     async def vault_usd(self, account: bytes) -> float:
         """Return the dollars that the vault holds for an account."""
         return sum((await self.held(account)).values())
 
-    async def wallet_usd(self, address: bytes) -> float:
+    def wallet_usd(self, address: bytes) -> float:
         """Return the dollars of an address's tokens."""
-        rpc = self.anvils[HUB].rpc
         return sum(
-            [
-                self._usd(name, await view(rpc, "DevToken", at, "balanceOf", address))
-                for name, at in self.tokens.items()
-            ]
+            self._usd(name, self.chains[HUB].read(token, "balanceOf(address)", address)[0])
+            for name, token in self.tokens.items()
         )
 
     async def unsettled_usd(self, account: bytes) -> float:

@@ -1,7 +1,6 @@
 """The story `retired_feed`: the venue's feed stops for three days."""
 
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 import trio
@@ -9,9 +8,10 @@ import trio
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts.records.perps import FEED_RETIRED_S, POSITION_TOPIC
-from keeper.network.deploy.contract_calls import creation, transaction, view
-from tests.support.virtual_devnet.planned import USD, VENUE, with_row
-from tests.support.wind_down.network import BLOCK_S, HOUR_S, WindDownNetwork
+from keeper.network.deploy.contract_calls import transaction
+from tests.support.faults import clock
+from tests.support.virtual_devnet.planned import HOUR_S, HUB, USD, VENUE
+from tests.support.wind_down.network import BLOCK_S, WindDownNetwork
 
 TRADER, LONG, SHORT, NEWCOMER = range(2, 6)
 """One owner has the long and the short."""
@@ -24,32 +24,20 @@ RESUMES_AFTER_S = 60
 class TwoFeedNetwork(WindDownNetwork):
     """The hub's feed of WETH also prices the venue's market."""
 
-    async def edit_plan(self, plan: str) -> str:
-        """Add WETH on the venue's chain too, with the market's feed."""
-        (created,) = await self.wallets[VENUE].send(creation("DevToken", "WETH", "WETH", 18))
-        address, feed = (created.contract or b"").hex(), self.ether_feed.hex()
-        row = f'WETH = {{ address = "0x{address}", feed = "0x{feed}" }}\n'
-        return with_row(await super().edit_plan(plan), f"chains.{VENUE}.tokens", row)
-
-    async def at_venue(self, function: str, *arguments: object) -> Any:
-        """Call a view function of the venue."""
-        venue = self.cluster.spec.chain(VENUE).contract("Perps")
-        return await view(self.anvils[VENUE].rpc, "Perps", venue, function, *arguments)
+    weth_chains = HUB, VENUE
 
     async def result_usd(self, owner: int) -> float:
         """Return a trader's realised and open result, before its borrowing fees."""
         account = self.account_of(owner)
-        size, quote, _ = await self.at_venue("position", account, MARKET)
-        realised = await self.at_venue("realised", account)
+        size, quote, _ = await self.read(VENUE, "Perps", "position", account, MARKET)
+        realised = await self.read(VENUE, "Perps", "realised", account)
         return float((realised + quote) / USD + size * self.price_usd / 10**8)
 
-    async def last_change(self, owner: int) -> int:
+    def last_change(self, owner: int) -> int:
         """Return the time of the block in which a position has changed last."""
-        rpc, topics = self.anvils[VENUE].rpc, (POSITION_TOPIC, self.account_of(owner))
-        query = {"fromBlock": "0x0", "topics": ["0x" + word.hex() for word in topics]}
-        *_, log = await rpc.call("eth_getLogs", [query])
-        block = await rpc.call("eth_getBlockByNumber", [log["blockNumber"], False])
-        return int(block["timestamp"], 16)
+        venue = self.chains[VENUE]
+        logs = venue.events(self.contract(VENUE, "Perps"), POSITION_TOPIC, self.account_of(owner))
+        return venue.time_of(logs[-1])
 
 
 async def retired_feed(net: WindDownNetwork, lent_usd: int) -> dict[str, Any]:
@@ -62,8 +50,7 @@ async def retired_feed(net: WindDownNetwork, lent_usd: int) -> dict[str, Any]:
     await net.settle()
     await net.open(SIZES_ETH)
     await net.settle()
-    feed = partial(view, net.anvils[VENUE].rpc, "DevFeed", net.ether_feed, "latestRoundData")
-    retired_at = (await feed())[3] + FEED_RETIRED_S
+    retired_at = net.chains[VENUE].read(net.feeds["ETH"], "latestRoundData()")[3] + FEED_RETIRED_S
     net.has_stopped_feed, net.price_usd = True, round(net.price_usd * RISE)
     await net.age(60 * HOUR_S)
     await net.as_owner(NEWCOMER, f"pool lend {lent_usd} --chain {VENUE}")
@@ -75,7 +62,7 @@ async def retired_feed(net: WindDownNetwork, lent_usd: int) -> dict[str, Any]:
     await trio.sleep(RESUMES_AFTER_S)
     net.has_stopped_feed = False
     await net.publish_prices()
-    closed_at = [await net.last_change(owner) for owner in SIZES_ETH]
+    closed_at = [net.last_change(owner) for owner in SIZES_ETH]
     owner_usd = await net.result_usd(LONG) + await net.result_usd(SHORT)
     await net.settle(2)
 
@@ -86,19 +73,14 @@ async def retired_feed(net: WindDownNetwork, lent_usd: int) -> dict[str, Any]:
     return {
         "newcomer_usd": await net.shares_usd(NEWCOMER) - lent_usd,
         "owner_usd": owner_usd,
-        "lag_s": max(closed_at) - await net.last_change(SHORT),
+        "lag_s": max(closed_at) - net.last_change(SHORT),
     }
 
 
 async def _wind_down_first(net: TwoFeedNetwork, retired_at: int) -> None:
     """Close the short in the first block after a time, unless the members are faster."""
-    rpc = net.anvils[VENUE].rpc
-    venue = net.cluster.spec.chain(VENUE).contract("Perps")
-    while True:
-        head = await rpc.call("eth_getBlockByNumber", ["latest", False])
-        if int(head["timestamp"], 16) + BLOCK_S[VENUE] > retired_at:
-            break
-        await trio.sleep(0.5)
+    await trio.sleep(max(0.0, retired_at // BLOCK_S[VENUE] * BLOCK_S[VENUE] - clock.now()))
+    venue = net.contract(VENUE, "Perps")
     call = transaction("Perps", venue, "wind_down", net.account_of(SHORT), MARKET)
     try:
         await net.wallets[VENUE].send(replace(call, gas=500_000))  # an estimate would still revert

@@ -28,8 +28,8 @@ from tests.support.finality_steps import FinalitySteps
 from tests.support.in_process import attempt
 from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.distance import distant_node
-from tests.support.virtual_devnet.planned import HUB, VENUE, run_planned
-from tests.support.wind_down.network import BLOCK_S, DAY_S, HOUR_S, LENDER, WindDownNetwork
+from tests.support.virtual_devnet.planned import DAY_S, HOUR_S, HUB, VENUE, run_planned
+from tests.support.wind_down.network import BLOCK_S, LENDER, WindDownNetwork
 from tests.support.wind_down.retired_feed import TwoFeedNetwork, retired_feed
 
 WINNER, LOSER, BYSTANDER, LATE, SECOND_LENDER = range(2, 7)
@@ -178,7 +178,7 @@ async def end(net: WindDownNetwork, lent_usd: int) -> Results:
     return results | {
         "left_usd": left,
         "unowned_usd": unowned | {"pool": await net.vault_usd(net.pool)},
-        "lender_usd": await net.wallet_usd(net.owner(LENDER)),
+        "lender_usd": net.wallet_usd(net.owner(LENDER)),
         "shown_s": largest.shown_s,
         "taken_s": largest.ended - largest.began,
         "parts": len(largest.parts),
@@ -199,7 +199,7 @@ async def _time_small_withdrawal(net: WindDownNetwork) -> float:
 
     async def is_paid() -> bool:
         await trio.sleep(BLOCK_S[HUB])  # a backup relayer's transaction needs another block
-        return await net.wallet_usd(net.owner(BYSTANDER)) >= SMALL_USD
+        return net.wallet_usd(net.owner(BYSTANDER)) >= SMALL_USD
 
     await net.settle_until("the small withdrawal is paid", is_paid)
     return clock.now() - final_at
@@ -228,7 +228,7 @@ async def _exit_without_keepers(net: WindDownNetwork) -> float:
     await net.run(net.from_page(5, who=LATE))
     await net.sleep_until(clock.now() + 14 * DAY_S + HOUR_S)
     await net.run(net.from_page(5, who=LATE))
-    return await net.wallet_usd(net.owner(LATE)) / collateral_usd
+    return net.wallet_usd(net.owner(LATE)) / collateral_usd
 
 
 async def _withdraw_bonds(net: WindDownNetwork) -> float:
@@ -236,9 +236,9 @@ async def _withdraw_bonds(net: WindDownNetwork) -> float:
     shares = []
     for keeper in net.cluster.keepers:
         wallet = f"0x{_wallet_of(keeper.index).hex()}"
-        before = int(await net.anvils[HUB].rpc.call("eth_getBalance", [wallet, "latest"]), 16)
+        before = net.chains[HUB].balance(wallet)
         await net.run(net.from_page(4, 2, who=keeper.home, WALLET=wallet))
-        after = int(await net.anvils[HUB].rpc.call("eth_getBalance", [wallet, "latest"]), 16)
+        after = net.chains[HUB].balance(wallet)
         shares.append((after - before) / launch.BOND_WEI * (1 if keeper in net.members else 10))
         await net.run(net.from_page(4, 3, who=keeper.home, WALLET=wallet) + " --yes")
     return min(shares)
@@ -277,7 +277,7 @@ async def old_backups(net: WindDownNetwork, lent_usd: int) -> Results:
         "credited": (LOSER, "1 WETH"),
         "other": (LATE, "100 USDC"),
     }
-    wallets = {name: await net.wallet_usd(net.owner(at)) for name, (at, _) in probes.items()}
+    wallets = {name: net.wallet_usd(net.owner(at)) for name, (at, _) in probes.items()}
     for owner, amount in probes.values():
         await net.as_owner(owner, f"account withdraw {amount} --chain {HUB} --no-wait")
     for hours in PROBE_HOURS:
@@ -285,7 +285,7 @@ async def old_backups(net: WindDownNetwork, lent_usd: int) -> Results:
         await net.settle()
         await trio.sleep(BLOCK_S[HUB])  # a backup relayer's transaction needs another block
         for name, (owner, _) in probes.items():
-            if await net.wallet_usd(net.owner(owner)) > wallets[name]:
+            if net.wallet_usd(net.owner(owner)) > wallets[name]:
                 waits.setdefault(name, clock.now() - resumed_at)
         progress(f"{(clock.now() - resumed_at) / HOUR_S:.1f} h: {await _wealth(net)} {waits}")
     after = await _wealth(net)
@@ -309,7 +309,7 @@ async def _wealth(net: WindDownNetwork) -> dict[str, float]:
         "second lender": SECOND_LENDER,
     }
     wealth = {
-        name: await net.wallet_usd(net.owner(owner))
+        name: net.wallet_usd(net.owner(owner))
         + await _left_usd(net, net.account_of(owner))
         + await net.shares_usd(owner)
         for name, owner in owners.items()
@@ -319,7 +319,7 @@ async def _wealth(net: WindDownNetwork) -> dict[str, float]:
 
 async def distance(net: WindDownNetwork, lent_usd: int) -> Results:
     """One member is far from the others, and the committee's fees are then paid out."""
-    await net.give(net.system(SystemAccount.COMMITTEE), FEES_USD)
+    await net.donate(net.system(SystemAccount.COMMITTEE), FEES_USD)
     await net.found()
     await trio.sleep(OBSERVED_S)
     last = [await member.status() or {} for member in net.members]
@@ -349,7 +349,7 @@ def play(story: str, members: int, final_s: int, lent_usd: int) -> Results:
     kind = TwoFeedNetwork if story == "retired_feed" else WindDownNetwork
     steps = FinalitySteps(final_s * 4 // 5, final_s * 2 // 5)
     with patch("keeper.devnet.cluster.POLL_S", 2.0):
-        return run_planned(kind, members, run, steps, has_operators=True)
+        return run_planned(kind(members, steps), run)
 
 
 if __name__ == "__main__":

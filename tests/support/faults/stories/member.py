@@ -53,7 +53,7 @@ from tests.support.pages.sentences import (
 )
 
 NAMES = {ChainId(launch.FIRST_CHAIN): "hub", ChainId(launch.FIRST_CHAIN + 1): "venue"}
-RULES = replace(ARBITRUM_RULES, block_ms=1_000, final_s=2, has_pool=True)
+RULES = replace(ARBITRUM_RULES, block_ms=1_000, finality=2, has_pool=True)
 MARKET, TICK_MS, REPUBLISH_S = "ETH-USD", 1_000, 30
 LEVERAGES_PPM = (7_200_000, 1_500_000)
 FALL, DEPOSIT = 0.88, 10_000 * USD

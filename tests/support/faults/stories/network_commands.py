@@ -77,7 +77,7 @@ class NetworkCommand(Story):
         await self._deploy(anvil)
         await self._found(anvil)
         await self._add_successor(anvil)
-        chain = world.add_chain(anvil, replace(RULES, final_s=ANVIL_FINAL_BLOCKS))
+        chain = world.add_chain(anvil, replace(RULES, finality=ANVIL_FINAL_BLOCKS))
         url = world.add_endpoint("hub", chain)
         for file in (self.plan, world.machine.home / "keeper.toml"):
             file.write_text(file.read_text().replace(anvil.url, url))

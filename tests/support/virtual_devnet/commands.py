@@ -13,8 +13,8 @@ from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.transactions.sessions.session import Session
 from tests.support.faults import clock
-from tests.support.faults.blocking import InlineExecutor, in_loop
-from tests.support.in_process import attempt
+from tests.support.faults.blocking import in_loop
+from tests.support.in_process import attempt, keeper_requests_in_loop
 
 
 class _Command(greenlet):  # type: ignore[misc]
@@ -31,16 +31,6 @@ def _sleep(seconds: float) -> None:
         in_loop(trio.sleep, seconds)
     else:
         clock.block(seconds)
-
-
-@contextmanager
-def keeper_requests_in_loop() -> Iterator[None]:
-    """Let a command's requests to keepers run in this loop, and not in a thread."""
-    with (
-        patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
-        patch("trio.run", in_loop),
-    ):
-        yield
 
 
 @contextmanager
