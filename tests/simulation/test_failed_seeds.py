@@ -7,6 +7,9 @@ from tests.support.figures import lines_of
 FAILED_SEEDS = {
     "small_gain_of_an_emptied_account": "trader_lives --seeds=1798883964 --tidy",
     "offer_beside_a_one_sided_trigger": "trader_lives --seeds=4",
+    "health_beside_an_expected_charge": "trader_lives --seeds=12",
+    "protection_closes_an_unhedged_side": "trader_lives --seeds=13",
+    "close_behind_a_take_profit": "trader_lives --seeds=27",
 }
 """What went wrong → the arguments of `scripts/bench` that replay it."""
 

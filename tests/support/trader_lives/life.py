@@ -1,9 +1,11 @@
 """One owner deposits, takes the actions that a seed chooses, and withdraws everything."""
 
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from fractions import Fraction
 
 import trio
 
@@ -11,6 +13,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
 from keeper.settings import contract_versions
 from keeper.snapshot.queries.outcomes import Refusal
+from keeper.trader.execution import NOTHING_TO_CLOSE
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin.daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
@@ -56,6 +59,7 @@ SENT_S = 40
 """A request has been sent after this time."""
 CREDIT_S = 60
 """An order has been sent after this time, unless its credit waits for finality."""
+_UNHEDGED = re.compile(r"UNHEDGED: .*? and ([\d,.]+) of the \w+ on chain [\d and]+ is still open")
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,10 +294,28 @@ class Life:
             attempt = await self._protect(level, reduce="on", duration="2m")
         lowest = min(healths)
         is_due = lowest < level * (1 + HEALTH_TOLERANCE) or self.checker.sizes() == before
+        is_due = is_due or self._has_closed_open_side(attempt, before)
         self.checker.require(is_due, "Safety", f"reduced at a health of {lowest:.2f}: {attempt}")
         if lowest < level / (1 + HEALTH_TOLERANCE) and self.checker.sizes() == before:
             evidence = f"nothing was done at a health of {lowest:.2f}: {attempt}"
             self.checker.require(not attempt.is_plain_success, "Truth", evidence)
+
+    def _has_closed_open_side(
+        self, attempt: Attempt, before: Mapping[tuple[ChainId, str], int]
+    ) -> bool:
+        """Return whether a protection has closed exactly the unhedged size that its plan named.
+
+        The chains must show that a trigger or keepers have closed a position, and that the net
+        position has shrunk by that size. The outcome must give the reason.
+        """
+        found = _UNHEDGED.search(" ".join(attempt.intent.cautions if attempt.intent else ()))
+        has_cause = self.checker.liquidations() or any(map(self.triggers.fills_at, VENUES))
+        if not (found and has_cause and "has closed the other" in attempt.reason):
+            return False
+        size, after = Fraction(found[1].replace(",", "")) * 10**8, self.checker.sizes()
+        changed = sum(abs(before.get(at, 0) - after.get(at, 0)) for at in {*before, *after})
+        net = [abs(sum(held.get((at, MARKET), 0) for at in VENUES)) for held in (before, after)]
+        return changed == size == net[0] - net[1]
 
     async def late_feed(self) -> None:
         """Let the price move by 3 % while only one venue's feed publishes."""
@@ -503,7 +525,11 @@ class Life:
         if self.checker.liquidations() > liquidations:  # no preview can foresee that
             self.checker.note("keepers have liquidated a part meanwhile")
             preview = None
-        self.checker.check_effect(attempt, change == preview["size"] if preview else change)
+        has_effect = change == preview["size"] if preview else change
+        if NOTHING_TO_CLOSE in attempt.reason:  # true only if a trigger has closed all of it
+            has_effect = self.triggers.fills_at(venue) > stopped and change == -before
+            preview = None
+        self.checker.check_effect(attempt, has_effect)
         self.triggers.require_set(attempt, venue, triggers)
         is_filled = change and attempt.state == "completed"  # a trigger can also cause the change
         if preview and is_filled and is_alone and not is_quiet and self.world.member.process:
