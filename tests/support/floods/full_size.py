@@ -207,6 +207,7 @@ STORIES = {
     "logs": (Terms(members=1), junk_logs),
     "gossip": (Terms(), replays),
     "followers": (Terms(), followers),
-    "idle": (Terms(), idle),
+    "idle": (Terms(has_exchanges=False), idle),
 }
-"""The logs have one member, so that the process's memory is that member's."""
+"""The logs have one member, so that the process's memory is that member's. The idle members
+read no exchanges, like those of their baseline, because the stand-ins' CPU time would count too."""

@@ -2,6 +2,7 @@
 
 import tempfile
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from unittest.mock import patch
@@ -32,6 +33,7 @@ class Terms:
     members: int = 4
     tick_ms: int = 1_000
     finality_s: int = 960
+    has_exchanges: bool = True
 
 
 def _with_allowance(parameters: Parameters) -> Parameters:
@@ -67,7 +69,9 @@ def run_in_world[Result](
             nursery.cancel_scope.cancel()
         return result
 
+    exchanges = launch.serving_exchanges if terms.has_exchanges else nullcontext
     with (
+        patch.object(launch, "serving_exchanges", exchanges),
         tempfile.TemporaryDirectory() as folder,
         virtual_keepers() as virtual,
         patch("keeper.devnet.cluster.POLL_S", BLOCK_S),
