@@ -78,11 +78,9 @@ class ScoreStore(Protocol):
 
     def load(self) -> tuple[PeerScore, ...]:
         """Return the saved records."""
-        ...
 
     def save(self, records: Iterable[PeerScore]) -> None:
         """Replace the saved records."""
-        ...
 
 
 @dataclass(slots=True)

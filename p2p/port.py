@@ -173,11 +173,9 @@ class Inbox(Protocol):
 
     async def receive(self) -> Inbound:
         """Return the next frame, taking peers in turn; waits for one."""
-        ...
 
     def receive_nowait(self) -> Inbound | None:
         """Return the next frame, or None."""
-        ...
 
 
 Handler = Callable[[bytes, bytes], bytes | Awaitable[bytes]]
@@ -193,24 +191,19 @@ class Network(Protocol):
     @property
     def me(self) -> bytes:
         """Return our own peer id."""
-        ...
 
     @property
     def inbox(self) -> Inbox:
         """Return the queue of admitted inbound frames."""
-        ...
 
     async def run(self, *, task_status: Any) -> None:
         """Run until cancelled, leaving no task behind. Reports started once it is listening."""
-        ...
 
     def send(self, peer: bytes, frame: bytes) -> None:
         """Queue a consensus frame. A full queue drops its oldest frame."""
-        ...
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame to every other committee member."""
-        ...
 
     def publish(
         self, topic: Topic, frame: bytes, already_have: frozenset[bytes] = frozenset()
@@ -219,7 +212,6 @@ class Network(Protocol):
 
         It is not delivered to this node or to the peers in `already_have`.
         """
-        ...
 
     async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
         """Return a peer's response; the deadline is the caller's cancel scope.
@@ -227,27 +219,21 @@ class Network(Protocol):
         Raises:
             RemoteFault: the peer refused, violated the protocol, or disconnected.
         """
-        ...
 
     def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
         """Serve a protocol. Size, rate and concurrency limits apply before `handler` runs."""
-        ...
 
     def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
         """Set the peers' roles. A peer that is removed is disconnected immediately."""
-        ...
 
     def report(self, peer: bytes, verdict: Verdict) -> None:
         """Record the verdict on a peer's frame, which may mute, disconnect or ban the peer."""
-        ...
 
     def record_lateness(self, peer: bytes, seconds: float) -> None:
         """Record how long after the first vote of its view and kind a peer's vote arrived."""
-        ...
 
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known, by peer id."""
-        ...
 
 
 def check_size(size: int, limit: int) -> None:

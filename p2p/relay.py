@@ -145,10 +145,8 @@ class Relay:
 
     def is_new(self, envelope: Envelope, now_ns: int) -> bool:
         """Return whether an envelope is recent and arrives for the first time."""
-        window, stamp = (
-            self._received.setdefault(envelope.origin, _ReplayWindow()),
-            envelope.stamp_ns,
-        )
+        window = self._received.setdefault(envelope.origin, _ReplayWindow())
+        stamp = envelope.stamp_ns
         if abs(now_ns - stamp) > MAX_AGE_NS or stamp <= window.floor or stamp in window.stamps:
             return False
         window.stamps[stamp] = None

@@ -105,11 +105,9 @@ class Follower:
             in_thread: write the log in a thread; False under a simulated clock.
         """
         self.committee, self._network, self._log = committee, network, log
-        self._on_final, self._on_seal_frame, self._on_consensus_frame = (
-            on_final,
-            on_seal_frame,
-            on_consensus_frame,
-        )
+        self._on_final = on_final
+        self._on_seal_frame = on_seal_frame
+        self._on_consensus_frame = on_consensus_frame
         self._verifier, self._in_thread = Ecdsa(), in_thread
         restored = log.restore(committee.epoch, committee.config)
         self.view = restored.final.view if restored.final is not None else 0

@@ -259,14 +259,10 @@ def fits(proposal: Proposal) -> bool:
 
 
 def decode(raw: bytes, culprit: str = "peer") -> Message:
-    """Return the message these bytes encode.
-
-    Args:
-        raw: untrusted input.
-        culprit: the sender to name in the error.
+    """Return the message in untrusted bytes.
 
     Raises:
-        RemoteFault: OVERSIZE or MALFORMED.
+        RemoteFault: OVERSIZE or MALFORMED; it names the `culprit`.
     """
     if len(raw) > MAX_FRAME:
         raise RemoteFault(culprit, Reason.OVERSIZE, f"{len(raw)} bytes")

@@ -115,12 +115,8 @@ def decode_hyperlane(raw: bytes) -> HyperlaneMessage:
 def checkpoint_digest(origin: int, hook: bytes, root: bytes, index: int, message: bytes) -> bytes:
     """Return the digest that a Hyperlane validator signs for a message in the origin's Merkle tree.
 
-    Args:
-        origin: Hyperlane domain.
-        hook: the address of the contract that keeps the tree, as a 32-byte word.
-        root: the tree's root.
-        index: the message's index in the tree.
-        message: its id.
+    `origin` is a Hyperlane domain, and `hook` is the contract that keeps the tree, as a 32-byte
+    word. `message` is the message's ID, and `index` is its place in the tree with this `root`.
     """
     domain = keccak(origin.to_bytes(4, "big") + hook + b"HYPERLANE")
     inner = keccak(domain + root + index.to_bytes(4, "big") + message)

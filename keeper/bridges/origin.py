@@ -73,16 +73,13 @@ class Origin(Protocol):
     @property
     def watch(self) -> OriginWatch:
         """The logs and checks to read."""
-        ...
 
     @property
     def progress(self) -> bytes:
         """What the origin must remember of the logs that it has read."""
-        ...
 
     def resume(self, progress: bytes) -> None:
         """Continue after an earlier `progress`, or from the start if it is empty."""
-        ...
 
     def read(self, logs: Sequence[Log]) -> tuple[FinalMessage, ...]:
         """Return the served messages in the next logs of final blocks.
@@ -90,7 +87,6 @@ class Origin(Protocol):
         Raises:
             ValueError: logs are missing or malformed. The origin must `resume`.
         """
-        ...
 
     def verify(self, answers: Sequence[bytes], unfinal: Sequence[Log]) -> None:
         """Compare the logs that were read with the results (`answers`) of `watch.checks`.
@@ -100,24 +96,18 @@ class Origin(Protocol):
         Raises:
             ValueError: logs are missing or forged. The origin must `resume`.
         """
-        ...
 
     def sign(self, record: bytes) -> SignedMessage:
         """Sign a verified message, and collect peers' signatures until it is forgotten."""
-        ...
 
     def receive(self, frame: bytes) -> Reason | None:
         """Process a peer's frame; return the reason if it is rejected."""
-        ...
 
     def turn(self, message_id: bytes) -> int | None:
         """Return this keeper's place in the delivery order, or None without enough signatures."""
-        ...
 
     def delivery(self, message_id: bytes) -> BridgeCall:
         """Return the call that delivers a message that has a `turn`."""
-        ...
 
     def forget(self, message_id: bytes) -> None:
         """Forget a message's signatures."""
-        ...

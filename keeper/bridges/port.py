@@ -15,6 +15,7 @@ from enum import IntEnum
 from typing import Any, Protocol, runtime_checkable
 
 from keeper.chain.port import BlockRef, Call, Log
+from keeper.common.abi import calldata
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, ChainId, ceil_div
@@ -52,6 +53,11 @@ class BridgeRead:
     chain: ChainId
     call: Call
 
+    @classmethod
+    def of(cls, chain: ChainId, contract: bytes, signature: str, *values: Any) -> BridgeRead:
+        """Return the read of a contract's function."""
+        return cls(chain, Call(contract, calldata(signature, *values)))
+
 
 @dataclass(frozen=True, slots=True)
 class BridgeCall:
@@ -66,6 +72,11 @@ class BridgeCall:
     to: bytes
     data: bytes
     value: int = 0
+
+    @classmethod
+    def approval(cls, chain: ChainId, token: bytes, spender: bytes, amount: int) -> BridgeCall:
+        """Return the call that sets a spender's allowance."""
+        return cls(chain, token, calldata("approve(address,uint256)", spender, amount))
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,71 +141,56 @@ class Bridge(Protocol):
     @property
     def name(self) -> str:
         """Short name for an operator."""
-        ...
 
     @property
     def security(self) -> BridgeClass:
         """The bridge's trust model."""
-        ...
 
     @property
     def verifier(self) -> bytes:
         """The party that secures it, 32 bytes. Bridges with the same verifier are one risk."""
-        ...
 
     @property
     def timing(self) -> LaneTiming:
         """Advertised times."""
-        ...
 
     def crossings(self) -> tuple[Crossing, ...]:
         """Return every crossing it offers, sorted."""
-        ...
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the contract on the origin that identifies the bridge in a plan step."""
-        ...
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token it takes on the origin and the one it gives on the destination."""
-        ...
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return the reads needed to quote a crossing."""
-        ...
 
     def quoted(self, crossing: Crossing, answers: Sequence[bytes]) -> LaneTerms:
         """Return the terms from the results of `quote_reads`; an unexpected one sets `fault`."""
-        ...
 
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:
         """Return the transactions that send an amount, in order."""
-        ...
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the transfers over this crossing in one origin transaction's logs."""
-        ...
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return the reads that show a transfer's progress."""
-        ...
 
     def stage(self, transfer: Transfer, answers: Sequence[bytes]) -> Stage:
         """Return a transfer's stage; a malformed result counts as no progress."""
-        ...
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the contracts on the destination whose logs show a delivery."""
-        ...
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the proof of delivery in the logs of a block on the destination, if it is there.
 
         A proof is only as final as its block, so pass the logs of final blocks.
         """
-        ...
 
 
 @runtime_checkable
@@ -203,22 +199,18 @@ class AttestedBridge(Protocol):
 
     def proof_url(self, transfer: Transfer) -> str:
         """Return the URL at which the bridge's service publishes the proof as JSON."""
-        ...
 
     def proven(self, transfer: Transfer, answer: Any) -> Transfer | None:
         """Return the transfer with its proof, or None while that answer has none."""
-        ...
 
     def delivery_call(self, transfer: Transfer) -> BridgeCall:
         """Return the transaction that delivers a proven transfer. Anyone may send it."""
-        ...
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:
         """Return the URL to POST to for a new proof, or "" if a new one would not help.
 
         `refusal` is the reason why the delivery failed. The new proof appears at `proof_url` later.
         """
-        ...
 
 
 @runtime_checkable
@@ -227,7 +219,6 @@ class CallingBridge(Protocol):
 
     def handler(self, crossing: Crossing) -> bytes:
         """Return the contract that makes the calls on the destination; empty if there is none."""
-        ...
 
     def sends_calls(
         self,
@@ -238,7 +229,6 @@ class CallingBridge(Protocol):
         calls: Sequence[tuple[bytes, bytes]],
     ) -> tuple[BridgeCall, ...]:
         """Return the transactions that send an amount and have (contract, data) called with it."""
-        ...
 
 
 def crossings_between(chains: Iterable[ChainId], asset: bytes) -> tuple[Crossing, ...]:
@@ -255,11 +245,7 @@ def amount_after_fees(terms: LaneTerms, amount: int) -> int:
 def build_lane(bridge: Bridge, crossing: Crossing, terms: LaneTerms, native_cost: int = 0) -> Lane:
     """Return the lane of a crossing under its terms. A fault marks it as halted (`cursed`).
 
-    Args:
-        bridge: the adapter.
-        crossing: which direction.
-        terms: as quoted.
-        native_cost: the value of `terms.value` in the asset's unit, rounded up.
+    `native_cost` is the value of `terms.value` in the asset's unit, rounded up.
     """
     return Lane(
         bridge=bridge.address(crossing),

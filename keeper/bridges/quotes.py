@@ -34,8 +34,6 @@ from keeper.common.abi import balance_of, calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 
-_APPROVE = "approve(address,uint256)"
-
 
 @dataclass(frozen=True, slots=True)
 class GasFunds:
@@ -128,8 +126,8 @@ class RouteQuote:
         if not self.allowance:
             return sends
         # A failed transfer left an allowance, and USDT accepts a new one only after a reset.
-        reset = calldata(_APPROVE, bridge.address(crossing), 0)
-        return BridgeCall(crossing.origin, self.token_in, reset), *sends
+        reset = BridgeCall.approval(crossing.origin, self.token_in, bridge.address(crossing), 0)
+        return reset, *sends
 
     def unusable(self, reason: str) -> RouteQuote:
         """Return this quote with a reason; an earlier reason is kept."""
@@ -250,8 +248,8 @@ def _reads(bridge: Bridge, crossing: Crossing, account: bytes) -> tuple[BridgeRe
     return (
         BridgeRead(crossing.origin, Call(token_in, balance_of(account))),
         BridgeRead(crossing.origin, Call(token_in, allowance)),
-        BridgeRead(crossing.origin, Call(token_in, calldata("decimals()"))),
-        BridgeRead(crossing.destination, Call(token_out, calldata("decimals()"))),
+        BridgeRead.of(crossing.origin, token_in, "decimals()"),
+        BridgeRead.of(crossing.destination, token_out, "decimals()"),
         *bridge.quote_reads(crossing),
     )
 

@@ -69,7 +69,6 @@ class QuotingBridge(Protocol):
         self, crossing: Crossing, amount: int, terms: LaneTerms, fetch: Fetch
     ) -> ServiceQuote:
         """Return the terms for an amount. The configured fee in `terms` is the ceiling."""
-        ...
 
 
 @runtime_checkable
@@ -78,7 +77,6 @@ class MeteredBridge(Protocol):
 
     async def current_fee_ppm(self, crossing: Crossing, fetch: Fetch) -> int | None:
         """Return the fee that its service names, or None without an answer."""
-        ...
 
 
 @runtime_checkable
@@ -87,11 +85,9 @@ class FilledBridge(Protocol):
 
     def fill_gas(self, *, with_calls: bool = False) -> int:
         """Return the gas that a fill is assumed to use."""
-        ...
 
     def smallest_deposit(self, terms: LaneTerms, gas_fee: int, /) -> int:
         """Return the least amount whose fee ceiling covers a gas fee, both in token units."""
-        ...
 
 
 async def fetch_json(

@@ -11,6 +11,7 @@ chain its domain, and CCIP its selector.
 
 import re
 from collections.abc import Collection, Mapping, Sequence
+from itertools import product
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -274,11 +275,8 @@ def _service(url: str | None, default: str) -> str:
 
 def _check_conflicts(earlier: Sequence[Bridge], bridge: Bridge) -> None:
     """Reject a bridge that repeats a lane."""
-    for other in earlier:
-        existing_lanes = {(other.address(crossing), crossing) for crossing in other.crossings()}
-        if existing_lanes & {
-            (bridge.address(crossing), crossing) for crossing in bridge.crossings()
-        }:
+    for other, crossing in product(earlier, bridge.crossings()):
+        if crossing in other.crossings() and other.address(crossing) == bridge.address(crossing):
             raise ValueError("an earlier section has the same lane")
 
 
@@ -288,12 +286,8 @@ def _share_relayer(route: Hyperlane, other: Hyperlane) -> bool:
         return True
     if (route.validators, route.threshold) != (other.validators, other.threshold):
         return False
-    contracts = {
-        deployment.chain: (deployment.domain, deployment.mailbox, deployment.hook, deployment.ism)
-        for deployment in route.deployments
-    }
-    other_contracts = {
-        deployment.chain: (deployment.domain, deployment.mailbox, deployment.hook, deployment.ism)
-        for deployment in other.deployments
-    }
+    contracts, other_contracts = (
+        {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in bridge.deployments}
+        for bridge in (route, other)
+    )
     return contracts == other_contracts

@@ -172,14 +172,7 @@ def transfer_of(
 def advance(
     shipment: Shipment, observed: ShipmentObservation, transfer: Transfer | None, now_ms: int
 ) -> Shipment:
-    """Return an open shipment updated by an observation.
-
-    Args:
-        shipment: its previous state.
-        observed: the observation.
-        transfer: the result of `transfer_of`.
-        now_ms: the node's clock.
-    """
+    """Return an open shipment updated by an observation, and by the result of `transfer_of`."""
     if shipment.left_ms == 0 and has_left(shipment, observed):
         shipment = replace(shipment, left_ms=now_ms)
     if shipment.state is ShipmentState.WANTED:

@@ -437,10 +437,8 @@ class Endpoints:
             return await self._attempt(self.health[0], action, attempt_s)
         async with trio.open_nursery() as nursery:
             for endpoint in self.ranked():
-                failed_before, hedge_delay_s = (
-                    next_failure,
-                    max(_HEDGE_FLOOR_S, _HEDGE_FACTOR * endpoint.latency_s),
-                )
+                failed_before = next_failure
+                hedge_delay_s = max(_HEDGE_FLOOR_S, _HEDGE_FACTOR * endpoint.latency_s)
                 nursery.start_soon(ask, endpoint, nursery.cancel_scope)
                 with trio.move_on_after(hedge_delay_s):
                     await failed_before.wait()

@@ -87,7 +87,6 @@ class PassiveChainHealth:
             problem = str(fault)
         else:
             self.final, lag = final.ref, self.chain.latest.timestamp - final.timestamp
-            problem = f"the newest final block is {lag} s older than the head" * (
-                lag >= MAX_FINALITY_LAG_S
-            )
+            is_late = lag >= MAX_FINALITY_LAG_S
+            problem = f"the newest final block is {lag} s older than the head" if is_late else ""
         self._final_reads.finish(problem)

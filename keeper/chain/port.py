@@ -311,57 +311,45 @@ class Chain(Protocol):
     @property
     def id(self) -> ChainId:
         """EVM chain id."""
-        ...
 
     @property
     def calls_a_day(self) -> int:
         """The number of calls per day to the busiest endpoint; 0 before that is known."""
-        ...
 
     @property
     def progress(self) -> str:
         """A description of a catch-up that is under way, or an empty string."""
-        ...
 
     async def run(self, emit: Emit) -> None:
         """Follow the chain until cancelled; return only after a DeepReorg beyond the window."""
-        ...
 
     def poke(self) -> None:
         """Poll for a new head now. This is only a hint and changes no state by itself."""
-        ...
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
         """Return the newest block of a level."""
-        ...
 
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash, or None."""
-        ...
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights of the present chain."""
-        ...
 
     async def ancestors(self, last: BlockRef, first: int) -> tuple[Header, ...]:
         """Return the headers from a height up to a block, each the parent of the next."""
-        ...
 
     async def logs(
         self, addresses: Sequence[bytes], at: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[Log, ...]:
         """Return the logs of one block in order; `topics` filters by the first topic."""
-        ...
 
     async def receipt_logs(self, at: BlockRef) -> tuple[Log, ...]:
         """Return all logs of one block from its receipts, which need no log query."""
-        ...
 
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:
         """Return the logs of consecutive blocks in order; each header is the parent of the next."""
-        ...
 
     async def span(
         self,
@@ -374,7 +362,6 @@ class Chain(Protocol):
 
         To read a long history, keep the results and call again from the next block.
         """
-        ...
 
     async def history(
         self,
@@ -384,11 +371,9 @@ class Chain(Protocol):
         topics: Sequence[bytes] = (),
     ) -> tuple[Log, ...]:
         """Return the logs of blocks first..last in order, where `last` must still be canonical."""
-        ...
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
         """Run calls on the state of a block."""
-        ...
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         """Return the result of a contract call at a block.
@@ -396,29 +381,23 @@ class Chain(Protocol):
         Raises:
             RemoteFault: with reason REVERTED, when the call reverts.
         """
-        ...
 
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
         """Simulate a transaction on a block, or on the newest one, and estimate its gas."""
-        ...
 
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
         """Return an account with storage slots, proven against `at.state_root`."""
-        ...
 
     async def fees(self) -> Fees:
         """Return the base fee and the market's median tip."""
-        ...
 
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
         """Return how many transactions of the account are mined."""
-        ...
 
     async def balances(
         self, accounts: Sequence[bytes], at: BlockRef | None = None
     ) -> tuple[Wei, ...]:
         """Return each account's native token balance at a block, by default the head."""
-        ...
 
     async def submit(self, raw: bytes) -> bytes:
         """Broadcast a signed transaction to every endpoint and return its hash.
@@ -426,11 +405,9 @@ class Chain(Protocol):
         Submitting the same bytes again is harmless. Raises RemoteFault with reason TX_REFUSED when
         no endpoint accepts it.
         """
-        ...
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
         """Return for each transaction whether some endpoint has it, mined or pending."""
-        ...
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
         """Return each transaction's receipt on the current chain, or None.
@@ -438,12 +415,9 @@ class Chain(Protocol):
         Raises:
             IncompleteReceipts: the endpoints cannot tell for some of them.
         """
-        ...
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
         """Return one receipt."""
-        ...
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
         """Return the public key that signed each, from any endpoint. The caller must verify it."""
-        ...

@@ -45,7 +45,6 @@ class PreflightChain(Protocol):
         self, sender: bytes, transactions: Sequence[Call], views: Sequence[Call]
     ) -> Preflight:
         """Return the state for signing."""
-        ...
 
 
 @runtime_checkable
@@ -55,11 +54,9 @@ class RelayingChain(Protocol):
     @property
     def has_relays(self) -> bool:
         """Return whether transactions bypass the public mempool."""
-        ...
 
     async def submit_publicly(self, raw: bytes) -> bytes:
         """Send a transaction to the relays and also to the public endpoints; return its hash."""
-        ...
 
 
 async def preflight(

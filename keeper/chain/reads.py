@@ -49,7 +49,6 @@ class AggregatingChain(Protocol):
         self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
     ) -> ReadResults:
         """Read view functions and native balances at one block; see `read`."""
-        ...
 
 
 async def read(

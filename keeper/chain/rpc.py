@@ -109,23 +109,18 @@ class Rpc(Protocol):
     @property
     def name(self) -> str:
         """The URL without credentials, which is safe to log."""
-        ...
 
     async def run(self) -> None:
         """Keep the connection alive where the transport has one; otherwise return at once."""
-        ...
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
-        ...
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order; a failed one is its `RpcError`, as a value."""
-        ...
 
     async def aclose(self) -> None:
         """Close open connections."""
-        ...
 
 
 class Poke(Protocol):
@@ -133,7 +128,6 @@ class Poke(Protocol):
 
     def __call__(self) -> None:
         """Trigger the poll."""
-        ...
 
 
 def endpoint_down(endpoint: str, detail: str) -> RemoteFault:

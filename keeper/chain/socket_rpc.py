@@ -53,11 +53,9 @@ class MessageSocket(Protocol):
 
     async def send(self, message: bytes) -> None:
         """Send one message."""
-        ...
 
     async def receive(self) -> bytes:
         """Return the next message."""
-        ...
 
 
 OpenSocket = Callable[[], AbstractAsyncContextManager[MessageSocket]]

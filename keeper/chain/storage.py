@@ -38,24 +38,10 @@ def vyper_slot(position: int, *keys: bytes | int) -> int:
     return int.from_bytes(slot, "big")
 
 
-def solidity_slot(position: int, *keys: bytes | int) -> int:
-    """Return the slot of an entry of a (nested) mapping of value types."""
-    slot = _word(position)
-    for key in keys:
-        slot = keccak(_word(key) + slot)
-    return int.from_bytes(slot, "big")
-
-
 async def audit(
     chain: Chain, contract: bytes, expected: Mapping[int, int], at: Header
 ) -> tuple[ProofMismatch, ...]:
-    """Return the slots that do not hold their expected values at a block.
-
-    Args:
-        chain: the chain to read; its endpoints' proofs are verified.
-        contract: the contract's address, 20 bytes.
-        expected: slot → value.
-        at: the agreed header.
+    """Return the slots that do not hold their `expected` values at an agreed block.
 
     Raises:
         RemoteFault: no endpoint returns a valid proof.

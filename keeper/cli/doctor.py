@@ -149,10 +149,10 @@ def examine(
         add(failure("running", error.what, error.remedy))
     add(*home.ports(settings, status is not None))
     if not standalone:
+        from keeper.network.doctor.chains import check_stored_state
         from keeper.network.doctor.key_share import what_to_keep
         from keeper.network.doctor.peers import loopback
         from keeper.network.doctor.policy_reach import check_reach
-        from keeper.network.doctor.stored_state import check_stored_state
 
         add(*loopback(settings), *check_stored_state(settings.store_file))
         if keys is not None:

@@ -1,4 +1,4 @@
-"""ERC-7683 orders: structs, EIP-712 struct hashes, and the IDs that the contract `Intents` assigns.
+"""ERC-7683 orders: structs, their EIP-712 digest, and the IDs that the contract `Intents` assigns.
 
     GaslessCrossChainOrder  signed by the user, opened by anyone     openFor
     OnchainCrossChainOrder  opened by the user                       open
@@ -20,21 +20,9 @@ from eth_abi.exceptions import DecodingError
 from keeper.common.abi import word
 from keeper.common.hashing import abi_hash, keccak, type_hash
 
-OUTPUT_TYPE = "Output(bytes32 token,uint256 amount,bytes32 recipient,uint256 chainId)"
-FILL_INSTRUCTION_TYPE = (
-    "FillInstruction(uint64 destinationChainId,bytes32 destinationSettler,bytes originData)"
-)
 GASLESS_ORDER_TYPE = (
     "GaslessCrossChainOrder(address originSettler,address user,uint256 nonce,uint256 originChainId,"
     "uint32 openDeadline,uint32 fillDeadline,bytes32 orderDataType,bytes orderData)"
-)
-ONCHAIN_ORDER_TYPE = (
-    "OnchainCrossChainOrder(uint32 fillDeadline,bytes32 orderDataType,bytes orderData)"
-)
-RESOLVED_ORDER_TYPE = (
-    "ResolvedCrossChainOrder(address user,uint256 originChainId,uint32 openDeadline,"
-    "uint32 fillDeadline,bytes32 orderId,Output[] maxSpent,Output[] minReceived,"
-    "FillInstruction[] fillInstructions)"
 )
 ORDER = (
     "Order(address inputToken,uint256 inputAmount,bytes32 outputToken,uint256 outputAmount,"
@@ -76,10 +64,6 @@ class OrderTerms:
         """Return the order data of an ERC-7683 order."""
         return encode(_types(ORDER), astuple(self))
 
-    def struct_hash(self) -> bytes:
-        """Return the EIP-712 hash."""
-        return abi_hash(("bytes32", *_types(ORDER)), (type_hash(ORDER), *astuple(self)))
-
     def origin_data(self, fill_deadline: int) -> bytes:
         """Return the `originData` argument of `fill`."""
         values = (self.output_token, self.output_amount, self.recipient, self.vault)
@@ -120,13 +104,6 @@ class OnchainOrder:
     fill_deadline: int
     order_data: bytes
     order_data_type: bytes = type_hash(ORDER)
-
-    def struct_hash(self) -> bytes:
-        """Return the EIP-712 hash."""
-        types = ("bytes32", "uint32", "bytes32", "bytes32")
-        data = keccak(self.order_data)
-        values = (type_hash(ONCHAIN_ORDER_TYPE), self.fill_deadline, self.order_data_type, data)
-        return abi_hash(types, values)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,10 +151,6 @@ class Output:
     recipient: bytes
     chain: int
 
-    def struct_hash(self) -> bytes:
-        """Return the EIP-712 hash."""
-        return abi_hash(("bytes32", *_types(OUTPUT_TYPE)), (type_hash(OUTPUT_TYPE), *astuple(self)))
-
 
 @dataclass(frozen=True, slots=True)
 class FillInstruction:
@@ -186,16 +159,6 @@ class FillInstruction:
     destination_chain: int
     destination_settler: bytes
     origin_data: bytes
-
-    def struct_hash(self) -> bytes:
-        """Return the EIP-712 hash."""
-        return abi_hash(
-            ("bytes32", "uint64", "bytes32", "bytes32"),
-            (
-                *(type_hash(FILL_INSTRUCTION_TYPE), self.destination_chain),
-                *(self.destination_settler, keccak(self.origin_data)),
-            ),
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,22 +173,6 @@ class ResolvedOrder:
     max_spent: tuple[Output, ...]
     min_received: tuple[Output, ...]
     fill_instructions: tuple[FillInstruction, ...]
-
-    def struct_hash(self) -> bytes:
-        """Return the EIP-712 hash; the types of nested structs are appended alphabetically."""
-        lists = (self.max_spent, self.min_received, self.fill_instructions)
-        hashes = [keccak(b"".join(item.struct_hash() for item in items)) for items in lists]
-        return abi_hash(
-            ("bytes32", "address", "uint256", "uint32", "uint32", *("bytes32",) * 4),
-            (
-                *(
-                    type_hash(RESOLVED_ORDER_TYPE + FILL_INSTRUCTION_TYPE + OUTPUT_TYPE),
-                    self.user,
-                    self.origin_chain,
-                ),
-                *(self.open_deadline, self.fill_deadline, self.order_id, *hashes),
-            ),
-        )
 
 
 def order_id(

@@ -21,17 +21,14 @@ class Records(Protocol):
 
     def get(self, address: bytes, *topics: bytes) -> bytes | None:
         """Return the data of the last event with exactly these topics, or None."""
-        ...
 
     def records(self, address: bytes, topic: bytes) -> Iterator[tuple[tuple[bytes, ...], bytes]]:
         """Yield (indexed topics after the first, data) of one event of one contract, sorted."""
-        ...
 
     def pieces(
         self, address: bytes, topic: bytes
     ) -> Iterable[Sequence[tuple[tuple[bytes, ...], bytes]]]:
         """Return the same records in immutable chunks, so that results can be cached per chunk."""
-        ...
 
 
 Tables = Mapping[ChainId, Records]
@@ -42,7 +39,6 @@ class VenueReader(Protocol):
 
     def __call__(self, spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
         """Return account → its legs there, unsorted; empty if the chain has no such venue."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,10 +60,6 @@ def _words(*values: int | bytes) -> bytes:
     )
 
 
-def _word(data: bytes, index: int) -> bytes:
-    return data[WORD_BYTES * index : WORD_BYTES * (index + 1)]
-
-
 def _require_words(data: bytes, count: int) -> None:
     if len(data) < count * WORD_BYTES:
         raise ValueError(f"expected {count} words of Standby, got {len(data)} bytes")

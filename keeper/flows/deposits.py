@@ -41,10 +41,8 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
     """
     # The table holds the chain's agreed records. On Bitcoin, "Vault" is only their identifier.
     table, vault = state.tables.get(spec.id, EMPTY_TABLE), spec.contract("Vault") or b""
-    committee_key, exit_key = (
-        table.get(vault, VAULT_KEY_TOPIC),
-        table.get(vault, EXIT_KEY_TOPIC, account),
-    )
+    committee_key = table.get(vault, VAULT_KEY_TOPIC)
+    exit_key = table.get(vault, EXIT_KEY_TOPIC, account)
     if committee_key is None or exit_key is None:
         raise ConfigError(
             f"the keepers have no exit key of this account's owner on {spec.ledger} yet",

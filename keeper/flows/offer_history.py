@@ -10,7 +10,6 @@ Amounts and outcomes come from the contract state that consensus finalized (the 
 endpoint is trusted only for times.
 """
 
-from dataclasses import dataclass
 from typing import Any
 
 from keeper.chain.endpoints import Endpoints
@@ -21,7 +20,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import PREPARED_TOPIC, SETTLED_TOPIC
 from keeper.flows.certified_state import LOG_SPAN, CertifiedState
-from keeper.flows.offer_statistics import Block, deliveries, flows_by_offer
+from keeper.flows.offer_statistics import Block, LoggedEvent, deliveries, flows_by_offer
 from keeper.flows.offers import MakerOffer
 from keeper.route.congestion import ObservedDelivery
 from keeper.settings.network import ChainSpec
@@ -34,16 +33,6 @@ BLOCKS_PER_BATCH = 100
 """The number of blocks that public endpoints return in one batch."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Log:
-    """An event with the block it is in."""
-
-    address: bytes
-    topics: tuple[bytes, ...]
-    data: bytes
-    block: int
-
-
 async def recent_deliveries(
     session: Session, state: CertifiedState, offers: tuple[MakerOffer, ...]
 ) -> dict[MakerOffer, tuple[ObservedDelivery, ...]]:
@@ -52,11 +41,11 @@ async def recent_deliveries(
     Raises:
         RemoteFault: an endpoint does not respond, or its response is malformed.
     """
-    logs: dict[ChainId, list[_Log]] = {}
+    logs: dict[ChainId, list[LoggedEvent]] = {}
     for ref in state.view.header.cut:  # the legs of a flow may be on any chain
         if state.spec.chain(ref.chain).contract("Escrow") is not None:
 
-            async def read(client: EvmChain, ref: CutBlock = ref) -> list[_Log]:
+            async def read(client: EvmChain, ref: CutBlock = ref) -> list[LoggedEvent]:
                 return await _escrow_logs(client.endpoints, state.spec.chain(ref.chain), ref)
 
             logs[ref.chain] = await session.read(ref.chain, read)
@@ -77,12 +66,12 @@ async def recent_deliveries(
     return deliveries(offer_flows, times)
 
 
-async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[_Log]:
+async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[LoggedEvent]:
     escrow = chain.contract("Escrow")
     assert escrow is not None, f"chain {chain.id} has no escrow"
     # The escrow logs `Prepared` for a leg's security deposit or lock, and `Settled` for an outcome.
     topics = ["0x" + topic.hex() for topic in (PREPARED_TOPIC, SETTLED_TOPIC)]
-    logs: list[_Log] = []
+    logs: list[LoggedEvent] = []
     for first in range(
         max(chain.start_block, ref.number + 1 - LOOKBACK_BLOCKS), ref.number + 1, LOG_SPAN
     ):
@@ -92,15 +81,15 @@ async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[
     return logs
 
 
-def _parse_logs(rows: Any) -> list[_Log]:
+def _parse_logs(rows: Any) -> list[LoggedEvent]:
     try:
         return [_parse_log(row) for row in rows]
     except (AttributeError, KeyError, TypeError) as error:
         raise ValueError(f"a malformed log: {error}") from error
 
 
-def _parse_log(row: dict[str, Any]) -> _Log:
-    return _Log(
+def _parse_log(row: dict[str, Any]) -> LoggedEvent:
+    return LoggedEvent(
         bytes.fromhex(row["address"][2:]),
         tuple(bytes.fromhex(topic[2:]) for topic in row["topics"]),
         bytes.fromhex(row["data"][2:]),

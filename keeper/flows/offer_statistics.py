@@ -31,7 +31,6 @@ A maker can improve its own for the cost of gas, so the fee is never set below t
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Protocol
 
 from keeper.common.abi import word
 from keeper.common.units import PPM, ChainId
@@ -60,28 +59,14 @@ crowd out the others. Each offer always gets enough for a quantile.
 """
 
 
-class LoggedEvent(Protocol):
-    """An event of a chain, and the block it is in."""
+@dataclass(frozen=True, slots=True)
+class LoggedEvent:
+    """An event of a chain, with the number of its block."""
 
-    @property
-    def address(self) -> bytes:
-        """The emitting contract."""
-        ...
-
-    @property
-    def topics(self) -> tuple[bytes, ...]:
-        """Its topics."""
-        ...
-
-    @property
-    def data(self) -> bytes:
-        """Its non-indexed arguments."""
-        ...
-
-    @property
-    def block(self) -> int:
-        """Its block number."""
-        ...
+    address: bytes
+    topics: tuple[bytes, ...]
+    data: bytes
+    block: int
 
 
 Block = tuple[ChainId, int]

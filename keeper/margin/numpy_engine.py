@@ -224,11 +224,9 @@ class _Chunk:
         """Value the collateral and the debts, and set the haircut on each account's debts."""
         keys = self._keys
         key, high, low = rows[:3].take(at, axis=1)
-        price, is_split, is_debt = (
-            keys.price.take(key),
-            keys.is_split.take(key) != 0,
-            keys.kind.take(key) == _DEBT,
-        )
+        price = keys.price.take(key)
+        is_split = keys.is_split.take(key) != 0
+        is_debt = keys.kind.take(key) == _DEBT
         sign = 1 - 2 * is_debt
         size = np.where(is_split, high, high * SCALE + low) * sign
         extra = mul_floor(low * sign * is_split, price, SCALE)[0] if is_split.any() else None

@@ -198,10 +198,8 @@ def _placeholder(kind: int, size: int, quote: int) -> tuple[int, int, int]:
 
 def _gather(starts: Ints, accounts: Ints) -> tuple[Ints, Ints]:
     """Return the indices of some accounts' legs, and where each account starts among them."""
-    lengths, gathered = (
-        starts[accounts + 1] - starts[accounts],
-        np.zeros(len(accounts) + 1, np.int64),
-    )
+    lengths = starts[accounts + 1] - starts[accounts]
+    gathered = np.zeros(len(accounts) + 1, np.int64)
     lengths.cumsum(out=gathered[1:])
     return np.repeat(starts[accounts] - gathered[:-1], lengths) + np.arange(gathered[-1]), gathered
 

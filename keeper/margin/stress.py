@@ -68,11 +68,9 @@ class Curve:
         return more * PPM * PPM // (SLOPE_WIDTH_PPM * depth)
 
     def cascade_ppm(self, shock_ppm: int, depth: int) -> int:
-        """Return the total price drop after the liquidations that a shock triggers.
+        """Return the total price drop after the liquidations that a first fall triggers.
 
-        Args:
-            shock_ppm: the first fall.
-            depth: µUSD that moves the price by a factor e.
+        `depth` is the µUSD that move the price by a factor e.
         """
         fall = shock_ppm
         for _ in range(MAX_CASCADE_STEPS):

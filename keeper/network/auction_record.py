@@ -137,7 +137,6 @@ def _concluded_rounds(
 def _liquidations(
     network: NetworkSpec, before: AwardState, after: AwardState, blocks: Sequence[Payload]
 ) -> Iterator[AuctionRecord]:
-    """Yield the liquidation awards."""
     # An award of a skipped view may have ended. Its task is then taken from the previous state.
     tasks = {task.id: task for task in (*before.tasks, *(award.task for award in after.awards))}
     for header, decisions, _ in blocks:

@@ -166,7 +166,6 @@ def _allocate(
 
 
 def _topological_order(flows: Mapping[Edge, float], origin: Place) -> list[Place]:
-    """Return the places in topological order."""
     in_degree: dict[Place, int] = {}
     for edge in flows:
         in_degree[edge.destination] = in_degree.get(edge.destination, 0) + 1

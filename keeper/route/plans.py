@@ -100,10 +100,8 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
     unpriced = [place_text(place) for place in places if place not in prices]
     if unpriced:
         return f"its certificate has no price for {', '.join(unpriced)}"
-    ordered_prices, loads = (
-        tuple(prices[place] for place in places),
-        tuple(load for _, load in plan.loads),
-    )
+    ordered_prices = tuple(prices[place] for place in places)
+    loads = tuple(load for _, load in plan.loads)
     certificate = BoundProof(ordered_prices, loads, plan.delivered, plan.bound)
     return Quote(
         plan.request, tuple(hops), plan.sent, plan.delivered, certificate,

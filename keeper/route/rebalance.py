@@ -138,12 +138,10 @@ def rebalance(
     if not paths:
         return Rebalance((), 0, 0, "infeasible")
     solution = search(paths, problem, nodes)
-    bound, status, current_problem, candidate_paths = (
-        solution.bound,
-        solution.status,
-        problem,
-        paths,
-    )
+    bound = solution.bound
+    status = solution.status
+    current_problem = problem
+    candidate_paths = paths
     for _ in range(_MAX_ATTEMPTS):
         if not solution.amounts:
             return Rebalance((), 0, 0, solution.status)
@@ -155,10 +153,8 @@ def rebalance(
             # Report the bound of the original problem, not of a tightened one.
             return Rebalance(moves, spent, min(bound, spent), status)
         chosen = {lane for path in allocation.sent for lane in path}
-        current_problem, candidate_paths = (
-            tightened,
-            tuple(path for path in paths if chosen.issuperset(path)),
-        )
+        current_problem = tightened
+        candidate_paths = tuple(path for path in paths if chosen.issuperset(path))
         solution = search(candidate_paths, current_problem, nodes)
         if not solution.amounts:  # infeasible on the lanes chosen first
             candidate_paths = paths

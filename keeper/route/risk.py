@@ -34,30 +34,26 @@ class Scenario:
     probability_ppt: int
 
 
-def failure_ppm(lane: Lane, hazards: Mapping[BridgeClass, int] = HAZARD_PPM_PER_DAY) -> int:
+def failure_ppm(lane: Lane) -> int:
     """Return the probability that the lane fails during a transfer, in ppm, rounded up."""
-    return min(ceil_div(hazards[lane.security] * max(lane.p95_ms, 1), DAY_MS), PPM)
+    return min(ceil_div(HAZARD_PPM_PER_DAY[lane.security] * max(lane.p95_ms, 1), DAY_MS), PPM)
 
 
-def hazards_of(
-    lanes: Iterable[Lane], hazards: Mapping[BridgeClass, int] = HAZARD_PPM_PER_DAY
-) -> tuple[tuple[bytes, int], ...]:
+def hazards_of(lanes: Iterable[Lane]) -> tuple[tuple[bytes, int], ...]:
     """Return each verifier's daily failure probability in ppm: the worst of its lanes."""
     worst: dict[bytes, int] = {}
     for lane in lanes:
-        worst[lane.verifier] = max(worst.get(lane.verifier, 0), hazards[lane.security])
+        worst[lane.verifier] = max(worst.get(lane.verifier, 0), HAZARD_PPM_PER_DAY[lane.security])
     return tuple(sorted(worst.items()))
 
 
-def scenarios(
-    verifiers: Sequence[tuple[bytes, int]], max_failures: int = 2
-) -> tuple[Scenario, ...]:
-    """Return the failures of up to `max_failures` verifiers, assuming that they are independent.
+def scenarios(verifiers: Sequence[tuple[bytes, int]]) -> tuple[Scenario, ...]:
+    """Return the failures of one or two verifiers, assuming that they are independent.
 
     The scenario in which no verifier fails has no loss and is omitted.
     """
     failures = []
-    for count in range(1, max_failures + 1):
+    for count in (1, 2):
         for group in combinations(sorted(verifiers), count):
             probability = 10**12
             for _, ppm in group:

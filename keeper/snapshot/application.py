@@ -4,7 +4,7 @@
                                               ▲
                  the node's own tables ───────┘   a validator recomputes and compares bytes
 
-It has no knowledge of votes, peers or clocks. Derived states are persisted in a `StateStorage`,
+It has no knowledge of votes, peers or clocks. Derived states are persisted in a `Archive`,
 because the chains advance during a restart and an old block's inputs may no longer be available. A
 state that cannot be derived is listed in `missing`, so that the node fetches it from a peer. Only
 the final snapshot and later ones are in memory, because no block can extend an earlier one.
@@ -27,6 +27,7 @@ from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.snapshot.archive import Archive
 from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
@@ -54,18 +55,6 @@ MISSING_KEPT = 64
 """Blocks whose state may be fetched. Peers keep no older states."""
 
 
-class StateStorage(Protocol):
-    """Persists states across restarts. `keeper.snapshot.archive.Archive` implements it."""
-
-    def save_state(self, digest: bytes, snapshot: Snapshot) -> None:
-        """Store the state after a block."""
-        ...
-
-    def delete_state(self, digest: bytes) -> None:
-        """Delete the state after a block."""
-        ...
-
-
 BACKGROUND_ACCOUNTS = 200
 """Account count from which a view is derived in the background: it takes 10 ms or more."""
 
@@ -77,12 +66,10 @@ class DerivationWorker(Protocol):
 
     def submit(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result of `work`, or None while it runs. The caller then retries."""
-        ...
 
     @property
     def is_busy(self) -> bool:
         """Whether a derivation is running."""
-        ...
 
 
 class SnapshotApplication:
@@ -97,7 +84,7 @@ class SnapshotApplication:
         self,
         setting: EpochSetting,
         tables: Tables,
-        storage: StateStorage | None = None,
+        storage: Archive | None = None,
         worker: DerivationWorker | None = None,
     ) -> None:
         """Start an epoch. The first starts at genesis, and later ones need a call of `finalize`."""

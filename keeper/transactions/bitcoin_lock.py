@@ -44,12 +44,7 @@ class BitcoinLock:
     """The lock in the node's database."""
 
     def __init__(self, store: Store, keys: Path) -> None:
-        """Open the lock.
-
-        Args:
-            store: the node's database.
-            keys: folder of the keys that sign.
-        """
+        """Open the lock. `keys` is the folder of the keys that sign."""
         self._store, self._marker = store, keys / SIGNED_MARKER_FILE
         store.table(
             "coin_lock",

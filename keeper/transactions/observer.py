@@ -58,11 +58,8 @@ class SenderObserver:
     ) -> list[tuple[LedgerTask, ChainObservation]]:
         """Return the observation of each signed task, except those that only wait for finality.
 
-        Args:
-            tasks: all open tasks of the account that are signed.
-            head: the newest block.
-            final: the final block.
-            accepted: transactions whose last broadcast succeeded.
+        `tasks` must be all of the account's open signed tasks. `accepted` are the transactions
+        whose last broadcast succeeded.
         """
         self._unindexed = {}
         self.undecided = {}

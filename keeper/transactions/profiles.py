@@ -24,17 +24,14 @@ class CallToSend(Protocol):
     @property
     def chain(self) -> ChainId:
         """The chain to send on."""
-        ...
 
     @property
     def to(self) -> bytes:
         """The target contract."""
-        ...
 
     @property
     def data(self) -> bytes:
         """Call data."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)

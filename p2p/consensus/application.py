@@ -81,11 +81,9 @@ class Application(Protocol):
 
         After `NotYet`, the core repeats the call with the same candidate, not one of a newer tick.
         """
-        ...
 
     def validate(self, candidate: Candidate) -> Verdict:
         """Validate another keeper's payload."""
-        ...
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after this block under `digest`, for children to build on.
@@ -94,7 +92,6 @@ class Application(Protocol):
         first. It repeats the call on each retry until the block is final, because a derivation that
         failed earlier may now succeed. An adopted block does not always become final.
         """
-        ...
 
 
 def safe_validate(application: Application, candidate: Candidate) -> Verdict:

@@ -43,7 +43,6 @@ class SignatureVerifier(Protocol):
 
     def verify(self, digest: bytes, signature: bytes, address: bytes) -> bool:
         """Return whether `address` signed the 32-byte digest."""
-        ...
 
 
 class VoteSigner(SignatureVerifier, Protocol):
@@ -52,11 +51,9 @@ class VoteSigner(SignatureVerifier, Protocol):
     @property
     def address(self) -> bytes:
         """Return the keeper's address, 20 bytes."""
-        ...
 
     def sign(self, digest: bytes) -> bytes:
         """Return a 64-byte signature of the 32-byte digest."""
-        ...
 
 
 class Ecdsa:

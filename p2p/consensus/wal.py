@@ -73,31 +73,24 @@ class VoteLog(Protocol):
 
     def write(self, records: Sequence[Record]) -> None:
         """Append records, all or none."""
-        ...
 
     def restore(self, epoch: int, config: bytes) -> Restored:
         """Return the stored state of an epoch."""
-        ...
 
     def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
         """Return a block's body."""
-        ...
 
     def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
         """Return the certificate of a kind for a view."""
-        ...
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
         """Return this keeper's own votes in a view."""
-        ...
 
     def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
         """Return final blocks after a view, oldest first."""
-        ...
 
     def evidence(self) -> tuple[Evidence, ...]:
         """Return every pair kept, oldest first."""
-        ...
 
 
 _SCHEMA = (

@@ -61,63 +61,48 @@ class Group(Protocol):
 
     def encode_scalar(self, scalar: int) -> bytes:
         """Return the canonical bytes of a public scalar below the order."""
-        ...
 
     def decode_scalar(self, raw: bytes) -> int:
         """Return a public scalar. Raises ValueError unless canonical."""
-        ...
 
     def decode(self, raw: bytes) -> Element:
         """Return an element. Raises ValueError if off the curve, of small order or the identity."""
-        ...
 
     def sum(self, elements: Sequence[Element]) -> Element:
         """Return the sum. Raises ValueError if it is the identity."""
-        ...
 
     def multiply(self, element: Element, scalar: int) -> Element:
         """Return scalar · element in VARIABLE time: public scalars only, not zero."""
-        ...
 
     def negate(self, element: Element) -> Element:
         """Return the inverse element."""
-        ...
 
     def base_multiply_public(self, scalar: int) -> Element:
         """Return scalar · base for a public scalar that is not zero."""
-        ...
 
     def base_multiply_secret(self, secret: Secret) -> Element:
         """Return secret · base in constant time."""
-        ...
 
     def secret(self, raw: bytes) -> Secret:
         """Return a secret scalar. Raises ValueError unless canonical and not zero."""
-        ...
 
     def multiply_add(self, a: Secret, b: Secret, factor: int) -> Secret:
         """Return a + b · factor in constant time; factor is public."""
-        ...
 
     def scale(self, a: Secret, factor: int) -> Secret:
         """Return a · factor in constant time; factor is public."""
-        ...
 
     def add(self, a: Secret, b: Secret) -> Secret:
         """Return a + b in constant time."""
-        ...
 
     def negate_secret(self, a: Secret) -> Secret:
         """Return −a in constant time."""
-        ...
 
     def polynomial(self, coefficients: Sequence[Secret], x: int) -> Secret:
         """Return Σ a_k·x^k in constant time; x is public, coefficients ascend."""
-        ...
 
     def reduce_secret(self, wide: bytes) -> Secret:
         """Return a hash of 48 or 64 bytes modulo the order, as a secret, in constant time."""
-        ...
 
 
 _CONTEXT: Final = coincurve.GLOBAL_CONTEXT.ctx

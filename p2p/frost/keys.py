@@ -125,11 +125,11 @@ class KeyShare:
         raise TypeError("a key share is never pickled or copied")
 
 
-def lagrange(identifier: int, identifiers: Sequence[int], order: int, at: int = 0) -> int:
-    """Return an identifier's Lagrange coefficient at x = `at` (RFC 9591 §4.2); signing uses 0."""
+def lagrange(identifier: int, identifiers: Sequence[int], order: int) -> int:
+    """Return an identifier's Lagrange coefficient at x = 0 (RFC 9591 §4.2)."""
     numerator = denominator = 1
     for other in identifiers:
         if other != identifier:
-            numerator = numerator * (other - at) % order
+            numerator = numerator * other % order
             denominator = denominator * (other - identifier) % order
     return numerator * pow(denominator, -1, order) % order

@@ -47,11 +47,9 @@ class FrameTransport(Protocol):
 
     def send(self, member: int, frame: bytes) -> None:
         """Queue a frame to one member."""
-        ...
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame to every other member."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)

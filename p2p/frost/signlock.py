@@ -35,15 +35,12 @@ class SignLock(Protocol):
 
     def acquire(self, epoch: int, view: int, digest: bytes) -> None:
         """Return once the lock is on disk. Raises StoreError if another digest holds it."""
-        ...
 
     def load(self, epoch: int) -> Locks:
         """Return the locks of an epoch."""
-        ...
 
     def next_boot(self, now: int = 0) -> int:
         """Return the number of this run, which is greater than every earlier one."""
-        ...
 
 
 class SqliteSignLock:

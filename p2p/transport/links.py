@@ -57,27 +57,21 @@ class Dialler(Protocol):
 
     def is_connected(self, peer: bytes) -> bool:
         """Return whether a live connection exists."""
-        ...
 
     async def wait_connected(self, peer: bytes) -> None:
         """Return once a live connection exists."""
-        ...
 
     async def dial(self, peer: bytes) -> None:
         """Connect, or raise `LinkDown`."""
-        ...
 
     async def open_link(self, peer: bytes) -> INetStream:
         """Open a consensus stream, or raise `LinkDown`."""
-        ...
 
     def connections(self, peer: bytes) -> Sequence[INetConn]:
         """Return the live connections of a peer."""
-        ...
 
     def close_soon(self, connections: Sequence[INetConn]) -> None:
         """Close connections in the background."""
-        ...
 
 
 class LinkDown(Exception):

@@ -7,7 +7,7 @@ from eth_abi.abi import encode
 from vyper.compiler import compile_code
 
 from keeper.chain.evm import codec
-from keeper.chain.storage import ProofMismatch, audit, solidity_slot, vyper_slot
+from keeper.chain.storage import ProofMismatch, audit, vyper_slot
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -66,12 +66,3 @@ async def test_an_index_is_audited_by_proofs(anvil_binary: Path) -> None:
             with pytest.raises(RemoteFault) as caught:
                 await audit(at.chain, contract, expected, header)
             assert caught.value.reason is Reason.BAD_PROOF
-
-
-def test_solidity_slots() -> None:
-    """balanceOf of a holder in the mapping at slot 3, as published for USDT-like tokens."""
-    holder = bytes.fromhex("11" * 20)
-    inner = keccak(holder.rjust(32, b"\0") + (3).to_bytes(32, "big"))
-    assert solidity_slot(3, holder) == int.from_bytes(inner, "big")
-    outer = keccak((7).to_bytes(32, "big") + inner)
-    assert solidity_slot(3, holder, 7) == int.from_bytes(outer, "big")

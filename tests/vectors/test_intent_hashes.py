@@ -9,12 +9,9 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak, type_hash
 from keeper.contracts import abi_type, artifact, order
 from keeper.contracts.order import (
-    FillInstruction,
     GaslessOrder,
     OnchainOrder,
     OrderTerms,
-    Output,
-    ResolvedOrder,
     decode_order,
     resolve,
 )
@@ -29,13 +26,6 @@ TYPES: dict[str, str] = {
         "address originSettler,address user,uint256 nonce,uint256 originChainId,"
         "uint32 openDeadline,uint32 fillDeadline,bytes32 orderDataType,bytes orderData"
     ),
-    "OnchainCrossChainOrder": "uint32 fillDeadline,bytes32 orderDataType,bytes orderData",
-    "ResolvedCrossChainOrder": (
-        "address user,uint256 originChainId,uint32 openDeadline,uint32 fillDeadline,"
-        "bytes32 orderId,Output[] maxSpent,Output[] minReceived,FillInstruction[] fillInstructions"
-    ),
-    "Output": "bytes32 token,uint256 amount,bytes32 recipient,uint256 chainId",
-    "FillInstruction": "uint64 destinationChainId,bytes32 destinationSettler,bytes originData",
     "Order": (
         "address inputToken,uint256 inputAmount,bytes32 outputToken,uint256 outputAmount,"
         "bytes32 recipient,bytes32 vault,uint64 destinationChain,bytes32 destinationSettler"
@@ -48,14 +38,14 @@ def names(struct: str) -> list[str]:
     return [field.split(" ")[1] for field in TYPES[struct].split(",")]
 
 
-def wallet_hashes(struct: str, values: tuple[Any, ...], *inner: str) -> tuple[bytes, bytes]:
+def wallet_hashes(struct: str, values: tuple[Any, ...]) -> tuple[bytes, bytes]:
     """Return (struct hash, digest) computed by eth_account's encoder."""
     types = {
         name: [
             dict(zip(("type", "name"), field.split(" "), strict=True))
             for field in TYPES[name].split(",")
         ]
-        for name in (struct, *inner)
+        for name in (struct,)
     }
     domain = {**DOMAIN, "verifyingContract": "0x" + A.hex()}
     message = encode_typed_data(domain, types, dict(zip(names(struct), values, strict=True)))
@@ -71,10 +61,6 @@ def hexed(raw: bytes) -> str:
     ("name", "mine"),
     [
         ("GaslessCrossChainOrder", order.GASLESS_ORDER_TYPE),
-        ("OnchainCrossChainOrder", order.ONCHAIN_ORDER_TYPE),
-        ("ResolvedCrossChainOrder", order.RESOLVED_ORDER_TYPE),
-        ("Output", order.OUTPUT_TYPE),
-        ("FillInstruction", order.FILL_INSTRUCTION_TYPE),
         ("Order", order.ORDER),
     ],
 )
@@ -88,27 +74,6 @@ def test_a_signed_order_hashes_as_a_wallet_hashes_it() -> None:
     values = (hexed(A), hexed(B), 7, 31_501, 1_000, 2_000, type_hash(order.ORDER), data)
     assert (gasless.struct_hash(), gasless.digest()) == wallet_hashes(
         "GaslessCrossChainOrder", values
-    )
-
-
-def test_the_other_structs_hash_as_a_wallet_hashes_them() -> None:
-    data = ORDER.encode()
-    onchain = OnchainOrder(2_000, data)
-    values = (2_000, type_hash(order.ORDER), data)
-    assert onchain.struct_hash() == wallet_hashes("OnchainCrossChainOrder", values)[0]
-    fields = (hexed(A), 100, W[0], 90, W[1], W[2], 31_502, W[3])
-    assert ORDER.struct_hash() == wallet_hashes("Order", fields)[0]
-    output, fill = Output(W[0], 1, W[1], 5), FillInstruction(9, W[2], b"data")
-    assert output.struct_hash() == wallet_hashes("Output", (W[0], 1, W[1], 5))[0]
-    assert fill.struct_hash() == wallet_hashes("FillInstruction", (9, W[2], b"data"))[0]
-    resolved = ResolvedOrder(B, 1, 2, 3, W[4], (output,), (output, output), (fill,))
-    row = dict(zip(names("Output"), (W[0], 1, W[1], 5), strict=True))
-    fill_row = dict(zip(names("FillInstruction"), (9, W[2], b"data"), strict=True))
-    resolved_values = (hexed(B), 1, 2, 3, W[4], [row], [row, row], [fill_row])
-    inner = ("Output", "FillInstruction")
-    assert (
-        resolved.struct_hash()
-        == wallet_hashes("ResolvedCrossChainOrder", resolved_values, *inner)[0]
     )
 
 

@@ -33,7 +33,7 @@ from keeper.bridges.port import (
     amount_after_fees,
 )
 from keeper.bridges.services import Fetch, ServiceQuote
-from keeper.chain.port import Call, Log
+from keeper.chain.port import Log
 from keeper.common.abi import calldata, decode_output, word
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.hashing import keccak, type_hash
@@ -82,16 +82,11 @@ def _forward_to(recipient: bytes) -> bytes:
 
 
 class Across(DeployedBridge[AcrossDeployment]):
-    """One token over two or more SpokePools.
+    """One token over two or more SpokePools. `DeployedBridge` describes the other arguments.
 
     Args:
-        asset: its symbol.
-        ends: its deployments.
         fee_fixed, fee_ppm: the most that relayers are offered, of the input amount.
         fill_window_s: seconds until a deposit expires; the pools allow at most six hours.
-        verifier: the party that secures it, 32 bytes.
-        timing: its advertised transfer times.
-        security: its trust model.
         api: the quote service.
     """
 
@@ -107,10 +102,9 @@ class Across(DeployedBridge[AcrossDeployment]):
         *,
         verifier: bytes,
         timing: LaneTiming,
-        security: BridgeClass = BridgeClass.OPTIMISTIC,
         api: fees.AcrossApi | None = None,
     ) -> None:
-        super().__init__(asset, ends, verifier, timing, security)
+        super().__init__(asset, ends, verifier, timing, BridgeClass.OPTIMISTIC)
         self._fee = fee_fixed, fee_ppm
         self.fill_window_s, self._api = fill_window_s, api or fees.AcrossApi()
         self._has_reserve = True
@@ -129,10 +123,10 @@ class Across(DeployedBridge[AcrossDeployment]):
         """Return reads of the pause flags, the longest deadline and the wrapped native token."""
         origin, destination = self._pair(crossing)
         return (
-            BridgeRead(origin.chain, Call(origin.pool, calldata("pausedDeposits()"))),
-            BridgeRead(origin.chain, Call(origin.pool, calldata("fillDeadlineBuffer()"))),
-            BridgeRead(destination.chain, Call(destination.pool, calldata("pausedFills()"))),
-            BridgeRead(destination.chain, Call(destination.pool, calldata("wrappedNativeToken()"))),
+            BridgeRead.of(origin.chain, origin.pool, "pausedDeposits()"),
+            BridgeRead.of(origin.chain, origin.pool, "fillDeadlineBuffer()"),
+            BridgeRead.of(destination.chain, destination.pool, "pausedFills()"),
+            BridgeRead.of(destination.chain, destination.pool, "wrappedNativeToken()"),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
@@ -154,8 +148,7 @@ class Across(DeployedBridge[AcrossDeployment]):
         elif unwraps and not destination.handler:
             fault = (
                 f"the token would arrive on {known.chain_name(destination.chain)} as the native"
-                " token;"
-                " set `handler` for that chain to receive the wrapped token"
+                " token; set `handler` for that chain to receive the wrapped token"
             )
         return LaneTerms(fee_fixed=fixed, fee_ppm=ppm, fault=fault, unwraps=unwraps)
 
@@ -228,16 +221,14 @@ class Across(DeployedBridge[AcrossDeployment]):
         message: bytes,
     ) -> tuple[BridgeCall, ...]:
         origin, destination = self._pair(crossing)
-        approval = calldata("approve(address,uint256)", origin.pool, amount)
+        approval = BridgeCall.approval(origin.chain, origin.token, origin.pool, amount)
         no_exclusive_relayer, exclusivity_s = bytes(32), 0
         deposit = calldata(
             _DEPOSIT, word(sender), word(recipient), word(origin.token), word(destination.token),
             amount, amount_after_fees(terms, amount), destination.chain, no_exclusive_relayer,
             self.fill_window_s, exclusivity_s, message,
         )  # fmt: skip
-        return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
-            origin.chain, origin.pool, deposit + self._api.deposit_tag
-        )
+        return approval, BridgeCall(origin.chain, origin.pool, deposit + self._api.deposit_tag)
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the deposits of this token that go over a crossing."""
@@ -285,22 +276,20 @@ class Across(DeployedBridge[AcrossDeployment]):
         """Return the approval and the fill with which a relayer pays out a deposit."""
         origin, destination = self._pair(transfer.crossing)
         relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
-        approval = calldata("approve(address,uint256)", destination.pool, transfer.amount)
-        fill = calldata(f"fillRelay({_RELAY},uint256,bytes32)", relay, origin.chain, word(relayer))
-        return (
-            BridgeCall(destination.chain, destination.token, approval),
-            BridgeCall(destination.chain, destination.pool, fill),
+        approval = BridgeCall.approval(
+            destination.chain, destination.token, destination.pool, transfer.amount
         )
+        fill = calldata(f"fillRelay({_RELAY},uint256,bytes32)", relay, origin.chain, word(relayer))
+        return approval, BridgeCall(destination.chain, destination.pool, fill)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return reads of the deposit's fill status and of the pool's clock."""
         destination = self._deployments[transfer.crossing.destination]
         return (
-            BridgeRead(
-                destination.chain,
-                Call(destination.pool, calldata("fillStatuses(bytes32)", transfer.id)),
+            BridgeRead.of(
+                destination.chain, destination.pool, "fillStatuses(bytes32)", transfer.id
             ),
-            BridgeRead(destination.chain, Call(destination.pool, calldata("getCurrentTime()"))),
+            BridgeRead.of(destination.chain, destination.pool, "getCurrentTime()"),
         )
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 
 from keeper.bridges.message import EVM2ANY
 from keeper.bridges.port import BridgeCall, BridgeRead, Stage
-from keeper.chain.port import Call, Log
+from keeper.chain.port import Log
 from keeper.common.abi import calldata, decode_output
 from keeper.common.crypto.ecdsa import CURVE_ORDER
 from keeper.common.hashing import keccak, type_hash
@@ -41,7 +41,7 @@ Message = tuple[bytes, bytes, Sequence[tuple[bytes, int]], bytes, bytes]
 
 def fee_read(chain: ChainId, router: bytes, selector: int, message: Message) -> BridgeRead:
     """Return the read of a message's fee in its fee token."""
-    return BridgeRead(chain, Call(router, calldata(_FEE_SIGNATURE, selector, message)))
+    return BridgeRead.of(chain, router, _FEE_SIGNATURE, selector, message)
 
 
 def send(chain: ChainId, router: bytes, selector: int, message: Message, fee: int) -> BridgeCall:
@@ -102,7 +102,7 @@ def execute(
 
 def state_read(chain: ChainId, off_ramp: bytes, message_id: bytes) -> BridgeRead:
     """Return the read of a message's execution state."""
-    return BridgeRead(chain, Call(off_ramp, calldata("getExecutionState(bytes32)", message_id)))
+    return BridgeRead.of(chain, off_ramp, "getExecutionState(bytes32)", message_id)
 
 
 def stage_of(answer: bytes) -> Stage:
@@ -117,4 +117,4 @@ def stage_of(answer: bytes) -> Stage:
 def cursed_read(chain: ChainId, rmn: bytes, selector: int) -> BridgeRead:
     """Return the read of whether messages to and from the chain `selector` are halted."""
     subject = selector.to_bytes(16, "big")
-    return BridgeRead(chain, Call(rmn, calldata("isCursed(bytes16)", subject)))
+    return BridgeRead.of(chain, rmn, "isCursed(bytes16)", subject)

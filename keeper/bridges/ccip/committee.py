@@ -114,7 +114,7 @@ class MessageSigner:
                 if message_id == transfer.id:
                     waiting.signatures[signer] = signature
             self._early[signer] = [frame for frame in frames if frame[0] != transfer.id]
-        return self._frame(waiting)
+        return self.watch.frame_prefix + transfer.id + waiting.signatures[self._own_address]
 
     def receive(self, frame: bytes) -> Reason | None:
         """Process a peer's frame; return the reason if it is rejected."""
@@ -160,6 +160,3 @@ class MessageSigner:
         self._arrived[message_id] = None
         if len(self._arrived) > MAX_ARRIVED:
             del self._arrived[next(iter(self._arrived))]
-
-    def _frame(self, waiting: _PendingAttestation) -> bytes:
-        return self.watch.frame_prefix + waiting.transfer.id + waiting.signatures[self._own_address]

@@ -148,7 +148,6 @@ def _is_only_verifier(resolver: bytes, default: Any, mandated: Any) -> bool:
 
 
 def _origin_checks(origin: CcipDeployment, destination: CcipDeployment) -> tuple[ConfigCheck, ...]:
-    """Return the checks on the origin."""
 
     def lane(result: tuple[Any, ...]) -> bool:
         router, *_, mandated, default, off_ramp = result[0]
@@ -186,7 +185,6 @@ def _origin_checks(origin: CcipDeployment, destination: CcipDeployment) -> tuple
 def _destination_checks(
     receiver: CcipDeployment, sender: CcipDeployment, committee: VerifierCommittee
 ) -> tuple[ConfigCheck, ...]:
-    """Return the checks on the receiving chain."""
 
     def lane(result: tuple[Any, ...]) -> bool:
         router, enabled, on_ramps, default, mandated = result[0]

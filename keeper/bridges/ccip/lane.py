@@ -57,6 +57,7 @@ _FAST_FINALITY = False
 _OUTBOUND, _INBOUND = 0, 1
 _BUCKET = "(uint128,uint32,bool,uint128,uint128)"
 """A rate limiter's token bucket: tokens, last update, enabled, capacity, tokens a second."""
+_POOL_FEE_SIGNATURE = "getFee(address,uint64,uint256,address,bytes4,bytes)"
 _POOL_FEE_TYPES = ("uint256", "uint32", "uint32", "uint16", "bool")
 _PAY_OUT_SIGNATURE = (
     "releaseOrMint((bytes,uint64,address,uint256,address,bytes,bytes,bytes),bytes4)"
@@ -92,33 +93,18 @@ class Ccip(DeployedBridge[CcipDeployment]):
         origin, destination = self._pair(crossing)
         checks = lane_checks(origin, destination, self.committee, self.decimals)
         buckets = "getCurrentRateLimiterState(uint64,bool)"
-        pool_fee = calldata(
-            "getFee(address,uint64,uint256,address,bytes4,bytes)",
-            origin.token, destination.selector, 1, bytes(20), FINAL, b"",
-        )  # fmt: skip
+        pool_fee = origin.token, destination.selector, 1, bytes(20), FINAL, b""
+        message = _transfer_message(origin, amount=1, recipient=origin.router)
+        payout = self._payout_calldata(origin, destination)
         reads = [
-            fee_read(
-                origin.chain,
-                origin.router,
-                destination.selector,
-                _transfer_message(origin, amount=1, recipient=origin.router),
-            ),
-            BridgeRead(origin.chain, Call(origin.pool, pool_fee)),
-            BridgeRead(
-                origin.chain,
-                Call(origin.pool, calldata(buckets, destination.selector, _FAST_FINALITY)),
+            fee_read(origin.chain, origin.router, destination.selector, message),
+            BridgeRead.of(origin.chain, origin.pool, _POOL_FEE_SIGNATURE, *pool_fee),
+            BridgeRead.of(origin.chain, origin.pool, buckets, destination.selector, _FAST_FINALITY),
+            BridgeRead.of(
+                destination.chain, destination.pool, buckets, origin.selector, _FAST_FINALITY
             ),
             BridgeRead(
-                destination.chain,
-                Call(destination.pool, calldata(buckets, origin.selector, _FAST_FINALITY)),
-            ),
-            BridgeRead(
-                destination.chain,
-                Call(
-                    destination.pool,
-                    self._payout_calldata(origin, destination),
-                    sender=destination.off_ramp,
-                ),
+                destination.chain, Call(destination.pool, payout, sender=destination.off_ramp)
             ),
         ]
         if destination.lock_box:
@@ -160,13 +146,11 @@ class Ccip(DeployedBridge[CcipDeployment]):
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:
         """Return the router's allowance, and the message that moves the amount."""
-        del sender
         origin, destination = self._pair(crossing)
-        approval = calldata("approve(address,uint256)", origin.router, amount)
+        approval = BridgeCall.approval(origin.chain, origin.token, origin.router, amount)
         message = _transfer_message(origin, amount, recipient)
-        return (
-            BridgeCall(origin.chain, origin.token, approval),
-            send(origin.chain, origin.router, destination.selector, message, terms.value),
+        return approval, send(
+            origin.chain, origin.router, destination.selector, message, terms.value
         )
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
@@ -174,11 +158,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
         origin, destination = self._pair(crossing)
         raws = (message_of(origin.on_ramp, destination.selector, log) for log in logs)
         transfers = (self.decode_transfer(raw) for raw in raws if raw)
-        return tuple(
-            transfer
-            for transfer in transfers
-            if transfer is not None and transfer.crossing == crossing
-        )
+        return tuple(one for one in transfers if one and one.crossing == crossing)
 
     def decode_transfer(self, raw: bytes) -> Transfer | None:
         """Return the transfer of a message, or None unless it only transfers this token.
@@ -190,9 +170,8 @@ class Ccip(DeployedBridge[CcipDeployment]):
             tokens = decode_ccip_tokens(message.token_transfer)
         except ValueError:
             return None
-        origin, destination = (
-            self._selectors.get(selector) for selector in (message.source, message.destination)
-        )
+        origin = self._selectors.get(message.source)
+        destination = self._selectors.get(message.destination)
         if origin is None or destination is None or origin is destination:
             return None
         if (message.on_ramp, message.off_ramp) != (word(origin.on_ramp), destination.off_ramp):
@@ -216,7 +195,6 @@ class Ccip(DeployedBridge[CcipDeployment]):
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return ARRIVED once the off-ramp reports the message as executed."""
-        del transfer
         return stage_of(replies[0]) if len(replies) == 1 else Stage.SENT
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:

@@ -42,7 +42,7 @@ from keeper.bridges.port import (
     amount_after_fees,
 )
 from keeper.bridges.services import Fetch, ServiceQuote
-from keeper.chain.port import Call, Log
+from keeper.chain.port import Log
 from keeper.common.abi import address, calldata, decode_output, word
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.hashing import keccak, type_hash
@@ -69,16 +69,10 @@ class CctpDeployment:
 
 
 class Cctp(DeployedBridge[CctpDeployment]):
-    """Native USDC over two or more chains.
+    """Native USDC over two or more chains. Its trust model is a multisig: one company signs.
 
-    Args:
-        asset: the token's symbol.
-        ends: its deployments.
-        fee_ppm: the fee ceiling.
-        service: the base URL of Circle's attestation API.
-        verifier: the party that secures it, 32 bytes.
-        timing: its advertised transfer times.
-        security: its trust model: one company signs.
+    `fee_ppm` is the fee ceiling, and `service` is the base URL of Circle's attestation API.
+    `DeployedBridge` describes the other arguments.
     """
 
     name = "cctp"
@@ -92,9 +86,8 @@ class Cctp(DeployedBridge[CctpDeployment]):
         *,
         verifier: bytes,
         timing: LaneTiming,
-        security: BridgeClass = BridgeClass.MULTISIG,
     ) -> None:
-        super().__init__(asset, ends, verifier, timing, security)
+        super().__init__(asset, ends, verifier, timing, BridgeClass.MULTISIG)
         self._fee_ppm, self._service = fee_ppm, service.rstrip("/")
         self._threshold: int | None = None
 
@@ -116,18 +109,13 @@ class Cctp(DeployedBridge[CctpDeployment]):
         origin, destination = self._pair(crossing)
         remote = "remoteTokenMessengers(uint32)"
         return (
-            BridgeRead(origin.chain, Call(origin.messenger, calldata(remote, destination.domain))),
-            BridgeRead(
-                destination.chain, Call(destination.messenger, calldata(remote, origin.domain))
-            ),
-            BridgeRead(
-                destination.chain,
-                Call(destination.messenger, calldata("localMessageTransmitter()")),
-            ),
-            BridgeRead(origin.chain, Call(origin.transmitter, calldata("paused()"))),
-            BridgeRead(destination.chain, Call(destination.transmitter, calldata("paused()"))),
-            BridgeRead(origin.chain, Call(origin.transmitter, calldata("localDomain()"))),
-            BridgeRead(destination.chain, Call(destination.transmitter, calldata("localDomain()"))),
+            BridgeRead.of(origin.chain, origin.messenger, remote, destination.domain),
+            BridgeRead.of(destination.chain, destination.messenger, remote, origin.domain),
+            BridgeRead.of(destination.chain, destination.messenger, "localMessageTransmitter()"),
+            BridgeRead.of(origin.chain, origin.transmitter, "paused()"),
+            BridgeRead.of(destination.chain, destination.transmitter, "paused()"),
+            BridgeRead.of(origin.chain, origin.transmitter, "localDomain()"),
+            BridgeRead.of(destination.chain, destination.transmitter, "localDomain()"),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
@@ -181,9 +169,8 @@ class Cctp(DeployedBridge[CctpDeployment]):
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:
         """Return the approval and the burn. Any account may deliver it."""
-        del sender
         origin, destination = self._pair(crossing)
-        approval = calldata("approve(address,uint256)", origin.messenger, amount)
+        approval = BridgeCall.approval(origin.chain, origin.token, origin.messenger, amount)
         max_fee = amount - amount_after_fees(terms, amount)
         burn = calldata(
             _DEPOSIT,
@@ -195,9 +182,7 @@ class Cctp(DeployedBridge[CctpDeployment]):
             max_fee,
             self._threshold or FAST_THRESHOLD,
         )
-        return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
-            origin.chain, origin.messenger, burn
-        )
+        return approval, BridgeCall(origin.chain, origin.messenger, burn)
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the burns of this token that go over a crossing.
@@ -263,7 +248,8 @@ class Cctp(DeployedBridge[CctpDeployment]):
     def delivery_call(self, transfer: Transfer) -> BridgeCall:
         """Return the transaction that delivers a proven transfer."""
         destination = self._deployments[transfer.crossing.destination]
-        message, attestation = _message_and_attestation(transfer)
+        end = 32 + HEADER_BYTES + BODY_BYTES  # the message has no hook data
+        message, attestation = transfer.payload[32:end], transfer.payload[end:]
         data = calldata("receiveMessage(bytes,bytes)", message, attestation)
         return BridgeCall(destination.chain, destination.transmitter, data)
 
@@ -278,16 +264,11 @@ class Cctp(DeployedBridge[CctpDeployment]):
         nonce = decode(transfer.payload[32:]).nonce
         if not any(nonce):
             return ()
-        return (
-            BridgeRead(
-                destination.chain,
-                Call(destination.transmitter, calldata("usedNonces(bytes32)", nonce)),
-            ),
-        )
+        signature = "usedNonces(bytes32)"
+        return (BridgeRead.of(destination.chain, destination.transmitter, signature, nonce),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return READY once it is proven, ARRIVED once it was minted."""
-        del transfer
         if not replies:
             return Stage.SENT
         return Stage.ARRIVED if any(replies[0]) else Stage.READY
@@ -301,9 +282,7 @@ class Cctp(DeployedBridge[CctpDeployment]):
         destination = self._deployments[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         for log in logs:
-            matches_nonce = log.topics[:1] == (MESSAGE_RECEIVED_TOPIC,) and log.topics[2:3] == (
-                nonce,
-            )
+            matches_nonce = log.topics[:3:2] == (MESSAGE_RECEIVED_TOPIC, nonce)
             if log.address == destination.transmitter and matches_nonce and any(nonce):
                 *_, body = decode_output(("uint32", "bytes32", "bytes"), log.data)
                 burn = decode(transfer.payload[32 : 32 + HEADER_BYTES] + body)
@@ -334,9 +313,3 @@ def _configuration_error(deployment: CctpDeployment, reported_domain: bytes) -> 
             f" but CCTP carries only {known.describe_token(deployment.chain, native)}"
         )
     return ""
-
-
-def _message_and_attestation(transfer: Transfer) -> tuple[bytes, bytes]:
-    """Return message and attestation of a proven transfer; the message has no hook data."""
-    rest = transfer.payload[32:]
-    return rest[: HEADER_BYTES + BODY_BYTES], rest[HEADER_BYTES + BODY_BYTES :]

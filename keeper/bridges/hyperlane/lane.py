@@ -19,6 +19,7 @@ their `fault` is why it is unusable. `verifier` names the party that secures the
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.message import decode_hyperlane
@@ -106,47 +107,29 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of the fee, the routers, the security module, collateral and scales."""
         origin, destination = self._pair(crossing)
+        on_origin = partial(BridgeRead.of, origin.chain)
+        on_destination = partial(BridgeRead.of, destination.chain)
         reads = [
-            BridgeRead(
-                origin.chain,
-                Call(origin.router, calldata("quoteGasPayment(uint32)", destination.domain)),
-            ),
-            BridgeRead(
-                origin.chain, Call(origin.router, calldata("routers(uint32)", destination.domain))
-            ),
-            BridgeRead(
-                destination.chain,
-                Call(destination.router, calldata("routers(uint32)", origin.domain)),
-            ),
-            BridgeRead(
-                destination.chain,
-                Call(destination.mailbox, calldata("recipientIsm(address)", destination.router)),
-            ),
-            BridgeRead(
-                destination.chain,
-                Call(destination.ism, calldata("validatorsAndThreshold(bytes)", b"")),
-            )
+            on_origin(origin.router, "quoteGasPayment(uint32)", destination.domain),
+            on_origin(origin.router, "routers(uint32)", destination.domain),
+            on_destination(destination.router, "routers(uint32)", origin.domain),
+            on_destination(destination.mailbox, "recipientIsm(address)", destination.router),
+            on_destination(destination.ism, "validatorsAndThreshold(bytes)", b"")
             if self.validators
-            else BridgeRead(
-                origin.chain,
-                Call(
-                    origin.router,
-                    calldata(_QUOTE_SIGNATURE, destination.domain, bytes(32), _PROBE_AMOUNT),
-                ),
+            else on_origin(
+                origin.router, _QUOTE_SIGNATURE, destination.domain, bytes(32), _PROBE_AMOUNT
             ),
         ]
         if destination.token:
             data = balance_of(destination.router)
             reads.append(BridgeRead(destination.chain, Call(destination.token, data)))
-        wrapped_token_call = calldata("wrappedToken()")
+        ends = origin, destination
         reads += [
-            BridgeRead(deployment.chain, Call(deployment.router, wrapped_token_call))
-            for deployment in (origin, destination)
-            if deployment.token
+            BridgeRead.of(end.chain, end.router, "wrappedToken()") for end in ends if end.token
         ]
         reads += [
-            BridgeRead(deployment.chain, Call(deployment.router, calldata(getter)))
-            for deployment in (origin, destination)
+            BridgeRead.of(end.chain, end.router, getter)
+            for end in ends
             for getter in _SCALE_GETTERS
         ]
         return tuple(reads)
@@ -165,9 +148,7 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             headroom = (
                 decode_output(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
             )
-            collateral = [
-                deployment.token for deployment in (origin, destination) if deployment.token
-            ]
+            collateral = [end.token for end in (origin, destination) if end.token]
             wrapped_tokens = [
                 decode_output(("address",), reply)[0]
                 for reply in replies[6 if destination.token else 5 :]
@@ -195,7 +176,6 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:
         """Return the approval, where the origin holds collateral, and the transfer."""
-        del sender
         origin, destination = self._pair(crossing)
         data = calldata(
             "transferRemote(uint32,bytes32,uint256)",
@@ -206,18 +186,16 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
         transfer = BridgeCall(origin.chain, origin.router, data, terms.value)
         if not origin.token:
             return (transfer,)
-        approval = calldata("approve(address,uint256)", origin.router, amount)
-        return (BridgeCall(origin.chain, origin.token, approval), transfer)
+        approval = BridgeCall.approval(origin.chain, origin.token, origin.router, amount)
+        return approval, transfer
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the transfers that this route's router dispatched over a crossing."""
         origin, _ = self._pair(crossing)
         transfers = []
+        topics = DISPATCH_TOPIC, word(origin.router)
         for log in logs:
-            if log.address != origin.mailbox or log.topics[:2] != (
-                DISPATCH_TOPIC,
-                word(origin.router),
-            ):
+            if log.address != origin.mailbox or log.topics[:2] != topics:
                 continue
             transfer = self.decode_transfer(decode_output(("bytes",), log.data)[0])
             if transfer is not None and transfer.crossing == crossing:
@@ -230,9 +208,8 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             message = decode_hyperlane(raw)
         except ValueError:
             return None
-        origin, destination = (
-            self._domains.get(domain) for domain in (message.origin, message.destination)
-        )
+        origin = self._domains.get(message.origin)
+        destination = self._domains.get(message.destination)
         if origin is None or destination is None or origin is destination:
             return None
         if (message.sender, message.recipient) != (word(origin.router), word(destination.router)):
@@ -251,7 +228,6 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return ARRIVED once the mailbox reports the message as delivered."""
-        del transfer
         try:
             done = decode_output(("bool",), replies[0])[0]
         except ValueError, IndexError:

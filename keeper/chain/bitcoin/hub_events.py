@@ -57,9 +57,7 @@ class HubEvents:
     async def until(self, time: int, final: Header) -> list[HubEvent]:
         """Return the events since the previous call, up to a timestamp.
 
-        Args:
-            time: the timestamp.
-            final: a final block of the hub with a later timestamp.
+        `final` is a final block of the hub with a later timestamp.
 
         Raises:
             RemoteFault: the hub cannot be read.

@@ -137,10 +137,8 @@ class EvmChain:
         self.latest = LatestBlock(chain, self.endpoints)
         self._head: Header | None = None
         self._fees = fees.FeeReader(self.endpoints)
-        self._multicaller, self._aggregate_timeout_s = (
-            Multicaller(),
-            max(attempt_s, _AGGREGATE_TIMEOUT_S),
-        )
+        self._multicaller = Multicaller()
+        self._aggregate_timeout_s = max(attempt_s, _AGGREGATE_TIMEOUT_S)
         relays = Endpoints(_connected(send), quorum=1, attempt_s=attempt_s) if send else None
         self._broadcast = Broadcaster(self.endpoints, relays)
         self._headers = HeaderCache(chain, self.endpoints, trusting=trust_headers)

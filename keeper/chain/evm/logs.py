@@ -6,7 +6,7 @@ A span is the block range of one query. It grows and shrinks with the provider's
 
 A node whose log index is behind its blocks answers with too few logs and no error. The event index
 reads each block once, so its queries, which name no topics, are confirmed. If the blocks after the
-last returned log may hold another (`bloom.py`), the query is repeated in one batch with a control
+last returned log may hold another (by its bloom), the query is repeated in one batch with a control
 query, which must return a known log of the newest such block (`control_logs.py`).
 
 With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
@@ -18,7 +18,6 @@ from collections.abc import Sequence
 
 from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
-from keeper.chain.evm.bloom import control_block
 from keeper.chain.evm.control_logs import LogControl
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
@@ -27,6 +26,7 @@ from keeper.chain.port import BlockRef, Header, Log
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, TRANSIENT_REFUSALS
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 
@@ -258,3 +258,28 @@ def _checked_against_filter(
     ):
         raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs that do not match the filter")
     return logs
+
+
+def bloom_bits(address: bytes) -> int:
+    """Return the bits that a log of this address sets in a bloom."""
+    digest = keccak(address)
+    return sum({1 << int.from_bytes(digest[at : at + 2]) % 2048 for at in (0, 2, 4)})
+
+
+def control_block(
+    addresses: Sequence[bytes], blocks: range, headers: Sequence[Header]
+) -> BlockRef | None:
+    """Return the newest of some blocks that has logs, unless the blooms exclude the addresses.
+
+    A bloom never omits an address that has a log (yellow paper §4.4.1). A busy block's bloom
+    matches most other addresses too, so a match proves only that the block has some log.
+
+    `headers` are the known ones, newest first. If they cover all the blocks, the result is the
+    newest block whose bloom matches an address.
+    """
+    known = [header for header in headers if header.ref.number in blocks]
+    found = [header for header in known if header.gas_used and header.logs_bloom]
+    if found and len(known) == len(blocks):
+        masks = [bloom_bits(address) for address in addresses]
+        found = [one for one in found if any(one.logs_bloom & mask == mask for mask in masks)]
+    return found[0].ref if found else None

@@ -53,10 +53,8 @@ async def preflight_at_latest(
         balance = decoded(rpc, lambda: codec.quantity(funds)) if isinstance(funds, str) else None
         market = fee_reader.decode(rpc, rest[: len(fees.REQUESTS)])
         rest = rest[len(fees.REQUESTS) :]
-        view_results, rest = (
-            tuple(simulation(rpc, result) for result in rest[: len(views)]),
-            rest[len(views) :],
-        )
+        view_results = tuple(simulation(rpc, result) for result in rest[: len(views)])
+        rest = rest[len(views) :]
         simulations = tuple(
             _estimated(rpc, *pair) for pair in zip(rest[::2], rest[1::2], strict=True)
         )

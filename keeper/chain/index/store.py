@@ -59,12 +59,10 @@ class IndexStore:
         # The column `made_of` holds this hash, so that a change of contracts restarts the index.
         self._spec_hash = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
         self._empty_table = initial_table(folds=spec.folds)
-        self.until, self.hash, self._folded_hash, self.folded_to = (
-            -1,
-            b"",
-            self._empty_table.folded,
-            -1,
-        )
+        self.until = -1
+        self.hash = b""
+        self._folded_hash = self._empty_table.folded
+        self.folded_to = -1
         self._written_until, self._deletions = -1, 0
         store.table(
             "index",
@@ -124,11 +122,9 @@ class IndexStore:
         """Delete the events from a block on, or all events if that block was already folded."""
         with self._store.cached() as write:
             if first <= max(self.folded_to, self._start_block):
-                first, self._folded_hash, self.folded_to = (
-                    self._start_block,
-                    self._empty_table.folded,
-                    -1,
-                )
+                first = self._start_block
+                self._folded_hash = self._empty_table.folded
+                self.folded_to = -1
             self.until, self.hash = first - 1, b""
             self._deletions += 1
             write.execute(

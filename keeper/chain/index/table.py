@@ -250,10 +250,8 @@ class Table:
 
     def pieces(self, address: bytes, topic: bytes) -> Iterable[Sequence[Row]]:
         """Return `records` in pieces that versions share, so results can be cached per piece."""
-        rows, finished = (
-            self.events.get(address + topic, _NO_ROWS),
-            self.finished.get(address + topic),
-        )
+        rows = self.events.get(address + topic, _NO_ROWS)
+        finished = self.finished.get(address + topic)
         return (tuple(self.records(address, topic)),) if finished else rows.pieces
 
     def starting(self, address: bytes, topic: bytes, first: Topics) -> Iterator[Row]:

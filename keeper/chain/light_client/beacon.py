@@ -48,12 +48,7 @@ class LightClient:
     """
 
     def __init__(self, spec: BeaconSpec, trusted: TrustedState, now: int) -> None:
-        """Start from a verified bootstrap, or from the state stored before a restart.
-
-        Args:
-            spec: the beacon chain's constants.
-            trusted: the starting state.
-            now: the current slot.
+        """Start at the slot `now` from a verified bootstrap, or from the state before a restart.
 
         Raises:
             ForbiddenUpdate: the header is older than the trusting period.
@@ -79,12 +74,7 @@ class LightClient:
         return self.spec.period(self.finalized.beacon.slot)
 
     def process(self, update: Update, now: int) -> UpdateVerdict:
-        """Process an update at the current slot. A rejected update changes nothing.
-
-        Args:
-            update: an untrusted update.
-            now: the current slot, by this node's clock.
-        """
+        """Process an untrusted update at this node's slot. A rejected update changes nothing."""
         try:
             require(self.equivocation is None, Reason.EQUIVOCATION, "the committee signed twice")
             self._check_trusting_period(now)
@@ -265,10 +255,8 @@ class LightClient:
             self.next = committee
         elif self.spec.period(slot) == self.period + 1:
             self.current, self.next = self.next, committee
-            self._previous_max_participants, self._current_max_participants = (
-                self._current_max_participants,
-                0,
-            )
+            self._previous_max_participants = self._current_max_participants
+            self._current_max_participants = 0
         if slot > self.finalized.beacon.slot:
             self.finalized = update.finalized
             if slot > self.optimistic.beacon.slot:

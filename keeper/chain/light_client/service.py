@@ -59,19 +59,15 @@ class UpdateSource(Protocol):
     @property
     def name(self) -> str:
         """The address without secrets, for logs."""
-        ...
 
     async def bootstrap(self, root: bytes, committee_size: int) -> Bootstrap:
         """Return the bootstrap of a block."""
-        ...
 
     async def updates(self, first: int, count: int, committee_size: int) -> list[Update]:
         """Return the updates of periods."""
-        ...
 
     async def finality_update(self, committee_size: int) -> Update:
         """Return the newest finality update."""
-        ...
 
 
 def spec_of(settings: LightClientConfig) -> BeaconSpec:

@@ -200,10 +200,7 @@ def escrowed_legs(
 ) -> Iterator[EscrowedLeg]:
     """Yield the legs ever pledged or locked on a chain, sorted by flow and index.
 
-    Args:
-        spec: the chain.
-        records: its records.
-        skip: flows to skip without decoding them.
+    The flows in `skip` are not decoded.
     """
     escrow = spec.contract("Escrow")
     for (flow, index), data in rows(records, escrow, PREPARED_TOPIC, topics=2, words=12):

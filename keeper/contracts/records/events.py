@@ -52,12 +52,8 @@ def rows(
 ) -> Iterator[Row]:
     """Yield (indexed arguments, data) of one event, sorted by the arguments.
 
-    Args:
-        records: one chain's records.
-        contract: its address, or None if the chain lacks it; nothing is yielded then.
-        topic: topic 0.
-        topics: number of indexed arguments.
-        words: minimum number of data words.
+    The event has `topics` indexed arguments and at least `words` data words. Nothing is yielded if
+    the chain lacks the `contract`.
     """
     if contract is not None:
         yield from well_formed(records.records(contract, topic), topics, words)

@@ -117,11 +117,7 @@ def unsettled(
 ) -> dict[bytes, int]:
     """Return account → µUSD realised at this chain's venue and not yet settled; no zeros.
 
-    Args:
-        spec: the venue's chain.
-        records: its records.
-        ledger: advanced to the same cut as the records.
-        only: the accounts to read. By default all are read.
+    The `ledger` must be at the same cut as the records. `only` limits the accounts that are read.
     """
     venue = spec.contract("Perps")
     if venue is None:

@@ -69,7 +69,6 @@ class Events(Protocol):
 
     def records(self, address: bytes, topic: bytes) -> Iterator[tuple[tuple[bytes, ...], bytes]]:
         """Yield (indexed topics after the first, data) of one event of one contract, sorted."""
-        ...
 
 
 def vaults(spec: ChainSpec, records: Events) -> tuple[ChainSpec, ...]:
@@ -99,12 +98,6 @@ def balance(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> 
     vault = spec.contract("Vault")
     data = None if vault is None else records.get(vault, BALANCE_TOPIC, account, word(token))
     return 0 if data is None else unsigned(data, 0)
-
-
-def deposited(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> int:
-    """Return the sum of an account's deposits of a token in one vault; 0 before version 5."""
-    data = records.get(spec.contract("Vault") or b"", DEPOSITED_TOPIC, account, word(token))
-    return unsigned(data or b"", 0)
 
 
 def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
@@ -240,10 +233,7 @@ def _exit_index(chain: ChainId, vault: bytes) -> Callable[[Iterable[Piece]], Map
 def migrating_vaults(spec: ChainSpec, records: Records, now: int) -> Iterator[ChainSpec]:
     """Yield the chain with each vault whose balances anyone can move to a successor.
 
-    Args:
-        spec: the chain.
-        records: its records.
-        now: the time by the chain's clock.
+    `now` is the time by the chain's clock.
     """
     for vault in vaults(spec, records):
         ready_times = [

@@ -97,10 +97,8 @@ def prove(
     for position in (*range(signer + 1, size), *range(signer)):
         challenges[position] = challenge
         challenge = equations.after(position, challenge, answers[position])
-    challenges[signer], answers[signer] = (
-        challenge,
-        (schnorr_nonce - challenge * secret) % GROUP.order,
-    )
+    challenges[signer] = challenge
+    answers[signer] = (schnorr_nonce - challenge * secret) % GROUP.order
     return RingProof(point, challenges[0], tuple(answers))
 
 

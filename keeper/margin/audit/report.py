@@ -13,13 +13,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from keeper.common.legs import LegKind
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId
 from keeper.margin import cascade, stress
 from keeper.margin.batch import NUMPY, evaluate_book
-from keeper.margin.exposure import exposure
+from keeper.margin.columns import sum_by
 from keeper.margin.marks import Marks
-from keeper.margin.positions import Positions
+from keeper.margin.positions import SCALE, Positions
 from keeper.margin.readings import CascadeReading
 from keeper.margin.stress import Curve, Floats
 from keeper.settings.parameters import BreakerParameters, BridgeClass, RiskGroup
@@ -255,3 +256,20 @@ def export(risk: Report, metrics: Metrics) -> None:
     age = metrics.gauge("keeper_risk_state_age_seconds", "Age of the agreed state.", ["chain"])
     for chain, seconds in risk.ages:
         age.labels(str(chain)).set(seconds)
+
+
+def exposure(book: Positions, marks: Marks) -> tuple[int, ...]:
+    """Return collateral before haircuts per bridge class: the sum of sizes of each key, once."""
+    parameters = marks.parameters
+    high, low = (sum_by(book.key, column, len(book.keys)) for column in (book.size, book.quote))
+    sizes = [a * SCALE + b for a, b in zip(high, low, strict=True)]
+    for leg, (size, _, _) in book.wide.items():  # legs that do not fit the 64-bit columns
+        sizes[book.key[leg]] += size
+    classes = [0] * len(parameters.bridge_class_ppm)
+    for key, size in zip(book.keys, sizes, strict=True):
+        if key.kind == LegKind.COLLATERAL and size:
+            rate = marks.rate_of(key)
+            classes[parameters.chain_of[key.chain].bridge_class] += (
+                size * rate.price // rate.divisor
+            )
+    return tuple(classes)

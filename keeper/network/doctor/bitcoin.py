@@ -76,10 +76,8 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
                 failure(check, text, "compare the pin in network.json with a block explorer")
             )
         elif pruned_below is not None:
-            grade, text = (
-                warning,
-                f"{name} prunes blocks, so a keeper that was offline may miss some",
-            )
+            grade = warning
+            text = f"{name} prunes blocks, so a keeper that was offline may miss some"
             if pruned_below > chain.start_block:
                 text = (
                     f"{name} has pruned the blocks below {pruned_below}, and a new keeper needs"

@@ -106,7 +106,6 @@ class LimitedCalls(Protocol):
 
     async def call_within(self, call: Call, at: BlockRef, gas: int) -> Simulation:
         """Run one call at a block, as a transaction with this gas limit would."""
-        ...
 
 
 class ChainBatches:
@@ -142,8 +141,7 @@ class ChainBatches:
             functions, head = frozenset(call.data[:4] for call in calls), state.head.ref
             batch = Call(MULTICALL3, aggregate3(calls, may_fail=True), sender)
             per_call, until = self._gas_per_call.get(functions, (0, 0.0))
-            per_call *= trio.current_time() < until
-            gas = per_call * len(calls) or MAX_GAS
+            gas = per_call * len(calls) if per_call and trio.current_time() < until else MAX_GAS
             while True:
                 ran = await chain.call_within(batch, head, gas)
                 results = batch_results(ran.output, len(calls)) if ran.ok else ()

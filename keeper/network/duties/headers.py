@@ -98,10 +98,8 @@ class HeaderPoster:
                         nursery.start_soon(self._post, chain.id, self._view)
 
     async def _post(self, chain: ChainId, number: int) -> None:
-        snapshots, view = (
-            self._network.chain(chain).contract("Snapshots"),
-            self._authorizations.view(number),
-        )
+        snapshots = self._network.chain(chain).contract("Snapshots")
+        view = self._authorizations.view(number)
         if snapshots is None or view is None:
             return
         data = encode_call(

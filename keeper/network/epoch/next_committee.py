@@ -64,21 +64,14 @@ class NextCommitteeKeygen:
         kdf_cost: KdfCost,
         records: CeremonyRecords,
     ) -> None:
-        """Store the dependencies.
+        """Store the shares in `folder`, under `password` and with the key derivation's `kdf_cost`.
 
-        Args:
-            parts: the node's components.
-            folder: stores the shares.
-            password: returns their password.
-            kdf_cost: the key derivation cost for new key files.
-            records: finds the record of a key that exists already.
+        `records` finds the record of a key that exists already.
         """
-        self._parts, self._folder, self._password, self._kdf_cost = (
-            parts,
-            folder,
-            password,
-            kdf_cost,
-        )
+        self._parts = parts
+        self._folder = folder
+        self._password = password
+        self._kdf_cost = kdf_cost
         self.selected: Committee | None = None
         self._is_running = False
         """Whether the ceremony runs, which requires a selection that has been stable for a time."""

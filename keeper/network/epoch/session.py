@@ -133,13 +133,7 @@ class ConsensusSession:
         share: KeyShare,
         rules: tuple[DecisionRule, ...],
     ) -> None:
-        """Build the session without starting it.
-
-        Args:
-            parts: the node's components.
-            committee: the members.
-            share: this member's key share.
-            rules: decision rules in order.
+        """Build the session without starting it. It applies the `rules` in their order.
 
         Raises:
             ValueError: this keeper is not in the committee.

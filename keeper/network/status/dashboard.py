@@ -95,12 +95,10 @@ class NetworkDashboard:
         gas: GasBalanceMonitor,
         clock: Clock = CLOCK,
     ) -> None:
-        self._parts, self._epochs, self._status, self._native_markets = (
-            parts,
-            epochs,
-            status,
-            config.native_token_markets,
-        )
+        self._parts = parts
+        self._epochs = epochs
+        self._status = status
+        self._native_markets = config.native_token_markets
         self._config, self._gas, self._unfunded = config, gas, 0
         self._consensus_log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)

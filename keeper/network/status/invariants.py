@@ -62,12 +62,7 @@ class ConservationMonitor:
         )
 
     async def check(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> tuple[str, ...]:
-        """Check one snapshot and return one sentence per violated sum.
-
-        Args:
-            snapshot: a finalized snapshot.
-            tables: the records of each chain at its cut.
-        """
+        """Return one sentence per sum that a final snapshot and the records at its cut violate."""
         inputs = self._network, tables, snapshot.state.rules, self._legs
         sums = await trio.to_thread.run_sync(clearing_sums, *inputs)
         faults = violations(self._network, sums)

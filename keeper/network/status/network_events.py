@@ -87,10 +87,8 @@ class NetworkEvents:
         winner = "Your keeper" if ranks[0] == self._me else keeper_name(ranks[0])
         lowest = self._accounts.lowest_health(account)
         health_note = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
-        verb, why = (
-            "liquidate",
-            f"An account is liquidated below a health factor of 1.00.{health_note}",
-        )
+        verb = "liquidate"
+        why = f"An account is liquidated below a health factor of 1.00.{health_note}"
         if self._accounts.is_deleveraging(task):
             verb = "deleverage"
             why = "A pool's cover is below 1.00, or its feed has stopped. That pool pays the bonus."

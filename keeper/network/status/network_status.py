@@ -62,11 +62,9 @@ class NetworkStatus:
     ) -> None:
         self.reachability = reachability
         self._parts, self._p2p, self._epochs = parts, p2p, epochs
-        self._light_clients, self.services, self._equivocations = (
-            light_clients,
-            services,
-            equivocations,
-        )
+        self._light_clients = light_clients
+        self.services = services
+        self._equivocations = equivocations
 
     def tripped_breakers(self) -> Board:
         """Return the tripped circuit breakers in the consensus state."""

@@ -290,10 +290,8 @@ class StandbyReport:
         health = chain.health_ppm(order) if _is_fresh(chain) else 0
         state, label = Urgency.FINE, "above its trigger"
         if due is not None:
-            state, label = (
-                Urgency.SOON,
-                "below its trigger" if due.deadline is None else "requested",
-            )
+            state = Urgency.SOON
+            label = "below its trigger" if due.deadline is None else "requested"
         elif not health:
             state, label = Urgency.UNKNOWN, "not read"
         elif health < order.terms.below_ppm:

@@ -8,25 +8,28 @@ next records follow from the scan's ledger, which no root covers.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import Any
 
 import trio
+from eth_abi.exceptions import DecodingError
 
 from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import Call, Chain
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import BACKGROUND, Backoff, Schedule, keep_running
 from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import ChainId
-from keeper.contracts.records.committee import registered_committee
+from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.committee import FIRST_EPOCH, Epoch, registered_committee
 from keeper.network.epoch.ceremony import fetch_committee
-from keeper.network.sync.committees import Seats, read_seats
 from keeper.network.sync.table_client import connected_members, fetch_checkpoint, fetch_table
 from keeper.settings.network import NetworkSpec
 from p2p.identity import is_peer_id
 from p2p.port import Network
-from p2p.types import Committee
+from p2p.types import Committee, Member
 
 POLL_S = 1.0
 CONNECT_S = 4.0
@@ -38,6 +41,48 @@ REPAIR_PAUSE_S = 15.0
 SEATS_MAX_AGE_S = 60.0
 """How long the committees that were read are used. A handover takes longer."""
 _ATTEMPTS = Backoff(1, 30, share=1 / 8)
+
+
+Seats = Mapping[Epoch, tuple[Member, ...]]
+"""Each epoch's members with the peer ids that they have registered today."""
+
+
+async def read_seats(
+    network: NetworkSpec, chains: Mapping[ChainId, Chain], chain: ChainId
+) -> Seats:
+    """Return a chain's newest epoch, and the previous one during a handover.
+
+    A keeper without an index uses them to admit its first peers, and to verify a checkpoint. An
+    expired committee is left out, because its members may have withdrawn their bonds.
+
+    Raises:
+        RemoteFault: that chain or the hub cannot be read.
+    """
+
+    async def read(where: ChainId, contract: str, calls: Sequence[tuple[Any, ...]]) -> list[Any]:
+        address, client = network.chain(where).contract(contract) or b"", chains[where]
+        encoded = [Call(address, encode_call(contract, *call)) for call in calls]
+        answers = await client.calls(encoded, (await client.head()).ref)
+        try:
+            return [
+                decode_result(contract, call[0], answer.output if answer.ok else b"")[0]
+                for call, answer in zip(calls, answers, strict=True)
+            ]
+        except DecodingError as error:
+            detail = f"the contract {contract} gave no valid answer"
+            raise RemoteFault(f"chain {where}", Reason.MALFORMED, detail) from error
+
+    (current,) = await read(chain, "Committee", [("current",)])
+    seats = {}
+    for number in range(max(FIRST_EPOCH, current - 1), current + 1):
+        calls = [(name, number) for name in ("is_active", "group_key", "config", "members")]
+        is_active, group_key, config, members = await read(chain, "Committee", calls)
+        if is_active:
+            addresses = tuple(bytes.fromhex(member[2:]) for member in members)
+            peers = await read(network.hub, "Bonds", [("peer", member) for member in addresses])
+            epoch = Epoch(number, group_key, config, addresses)
+            seats[epoch] = tuple(map(Member, addresses, peers, strict=False))
+    return seats
 
 
 class TableSync:

@@ -32,14 +32,7 @@ class Cooldown:
 def cooldown_of(
     network: NetworkSpec, agreed: SnapshotState, keeper: bytes, now: int
 ) -> Cooldown | None:
-    """Return a keeper's current cooldown, or None.
-
-    Args:
-        network: the contents of network.json.
-        agreed: the agreed state of the newest final view.
-        keeper: its operator address.
-        now: unix seconds.
-    """
+    """Return the cooldown of an operator address at a time in Unix seconds, or None."""
     state = agreed.rules.get("award", b"")  # the encoded auction state, with the missed turns
     record = unexpired_records(decode(state).missed, now).get(keeper) if state else None
     if record is None:

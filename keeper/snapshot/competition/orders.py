@@ -177,11 +177,9 @@ class OrderStep:
 
     def _was_stalled(self, award: OrderAward) -> bool:
         """Return whether consensus or the destination chain stalled during the window."""
-        context, chain, window = (
-            self.context,
-            award.destination,
-            self._window_length(award.destination),
-        )
+        context = self.context
+        chain = award.destination
+        window = self._window_length(award.destination)
         if award.last_view_s < award.until and 2 * (self._now - award.last_view_s) >= window:
             return True
         if age_s(context, chain) > context.parameters.breakers.state_soft_age_s:
@@ -328,10 +326,8 @@ class OrderStep:
                 continue
             input_side, output_side = values
             if input_side > output_side:
-                view, spread = (
-                    since.get(order.id, context.view),
-                    min(input_side - output_side, MAX_PRICE - 1),
-                )
+                view = since.get(order.id, context.view)
+                spread = min(input_side - output_side, MAX_PRICE - 1)
                 tasks.append((OrderTask(order.id, view, output_side, spread), order))
                 if len(tasks) == MAX_TASKS:
                     break
@@ -375,10 +371,8 @@ class OrderStep:
             lock = order_lock(task.value, bid, self.context.parameters)
             in_time = self._window_end(keeper, order.destination) <= order.fill_deadline
             if in_time and self._has_bond_for(keeper, lock, free_bonds):
-                offers[keeper], payees[keeper] = (
-                    EligibleBid(keeper, bid, keeper in cooling_down),
-                    payee,
-                )
+                offers[keeper] = EligibleBid(keeper, bid, keeper in cooling_down)
+                payees[keeper] = payee
         id_ = keccak(b"order" + task.order + self.context.view.to_bytes(8, "big"))
         # `settle` runs one second-price auction. Each rank wins it among the remaining bidders.
         ranks: list[Rank] = []

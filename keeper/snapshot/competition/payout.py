@@ -185,11 +185,9 @@ def _pay_waiting(context: Context, state: PayoutState) -> tuple[PayoutState, tup
         sources = balances.spendable(account, context.network.hub)
         return {(at.chain, at.vault, account, at.token): at for at in sources}
 
-    paid, waiting, refunded = (
-        list[RewardShare](),
-        list[RewardShare](),
-        Counter(dict(state.refunded)),
-    )
+    paid = list[RewardShare]()
+    waiting = list[RewardShare]()
+    refunded = Counter(dict(state.refunded))
     for share in state.waiting:
         source = spendable(share.account).get(share.holding)
         if source is not None and source.amount >= share.amount and queues.take(share.chain):

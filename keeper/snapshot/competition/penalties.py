@@ -100,10 +100,8 @@ class Penalties:
         """Return the penalties of this view, and remove their charges from `due`."""
         if self.context.network.hub not in self.context.cut:
             return []
-        hub, queues = (
-            self.context.network.hub,
-            Queues(self.context, "Penalty", MAX_PENALTIES_PER_VIEW),
-        )
+        hub = self.context.network.hub
+        queues = Queues(self.context, "Penalty", MAX_PENALTIES_PER_VIEW)
         until = clock.default_expiry(self.context, hub, DELIVERY_BLOCKS)
         slots = sum(queues.take(hub) for _ in self.due)
         due, self.due = self.due[:slots], self.due[slots:]

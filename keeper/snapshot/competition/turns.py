@@ -66,10 +66,7 @@ def backed_ranks(
 ) -> tuple[bytes, ...]:
     """Return the ranks with enough members, which displace the last outsiders.
 
-    Args:
-        context: the view's inputs.
-        ranks: the best bidders, the winner first.
-        backers: the members that bid, best first.
+    `ranks` are the best bidders and `backers` the members that bid, each with the best first.
     """
     missing = backers_needed(context.faults) - sum(keeper in backers for keeper in ranks)
     after = [*ranks, *[member for member in backers if member not in ranks][: max(0, missing)]]

@@ -109,12 +109,8 @@ def prove_account(
 ) -> list[SealedFact]:
     """Return the proof of an account's state, and of its margin if that has a watch leaf.
 
-    Args:
-        setting: the epoch's constants.
-        snapshot: the state of the view.
-        archived: the same view with its seal.
-        group_key: the x coordinate of the committee's threshold public key.
-        account: 32 bytes.
+    `archived` is the snapshot's view with its seal, and `group_key` is the x coordinate of the
+    committee's threshold public key.
 
     Raises:
         ValueError: the view is not sealed here, or does not know the account.

@@ -70,10 +70,8 @@ def _decoded(
         token, amount, recipient, vault, deadline = _delivery(open_order.data)
     except ValueError:
         return None
-    input_token, output_token = (
-        _token(origin, word(open_order.input_token)),
-        _token(destination, token),
-    )
+    input_token = _token(origin, word(open_order.input_token))
+    output_token = _token(destination, token)
     if (
         settler is None
         or input_token is None

@@ -210,7 +210,7 @@ async def _keep_connected(client: EvmChain) -> None:
 
 
 def _name_and_id(chain: ChainId) -> str:
-    return chain_name(chain) + f" ({chain})" * (chain in CHAINS)
+    return f"{chain_name(chain)} ({chain})" if chain in CHAINS else chain_name(chain)
 
 
 def _wrong_chains(wrong: Sequence[tuple[ChainId, str, ChainId]], source: str) -> ConfigError:

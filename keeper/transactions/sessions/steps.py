@@ -131,7 +131,8 @@ class Steps:
             self._silent |= failed - self.answered
             names = " and ".join(map(chain_name, sorted(failed)))
             is_worth_waiting = waits and (has_answered if failed else bool(self.answered))
-            return is_worth_waiting and await wait(f"{names} fails: " * bool(names) + str(cause))
+            text = f"{names} fails: {cause}" if names else str(cause)
+            return is_worth_waiting and await wait(text)
 
         async def repeats(cause: object, fault: RemoteFault | None) -> bool:
             goes_on = is_paused = await pauses(cause, fault)

@@ -6,6 +6,7 @@ The module encodes transactions itself, because importing a library for it would
 every start. The key is in memory (`Signer`) or held by a signing service (`web3signer.py`).
 """
 
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
 
 from keeper.chain.evm import rlp
@@ -31,7 +32,7 @@ class UnsignedTransaction:
     offer: FeeOffer
 
 
-class Sender:
+class Sender(ABC):
     """An account that signs transactions, wherever its key is; its repr shows the address only."""
 
     def __init__(self, address: bytes) -> None:
@@ -45,16 +46,16 @@ class Sender:
         """The error that prevents signing now, or an empty string."""
         return ""
 
-    async def run(self) -> None:
+    async def run(self) -> None:  # noqa: B027 - the default is to do nothing
         """Run background checks until cancelled; a key in memory needs none."""
 
+    @abstractmethod
     async def signed(self, transaction: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
 
         Raises:
             RemoteFault: the signing service cannot sign now.
         """
-        raise NotImplementedError
 
 
 class Signer(Sender):

@@ -7,10 +7,10 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.margin import numpy_engine
+from keeper.margin.audit.report import exposure
 from keeper.margin.book import FEW_ACCOUNTS, Book
 from keeper.margin.columns import EQUITY, LEG_VALUE, sum_by
 from keeper.margin.engine import HEALTH_LIMIT
-from keeper.margin.exposure import exposure
 from tests.support.models.round_margins import (
     E8,
     ETH,

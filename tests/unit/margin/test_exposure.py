@@ -2,7 +2,7 @@
 
 from keeper.common.legs import LegKind
 from keeper.margin import positions
-from keeper.margin.exposure import exposure
+from keeper.margin.audit.report import exposure
 from tests.support.models import margin_books as support
 
 

@@ -12,7 +12,7 @@ from keeper.common.storage.store import Store
 from keeper.contracts.records import ledger
 from keeper.margin.breaker import Trip, TripRule
 from keeper.margin.feeds import EXCLUSION_PREFIX
-from keeper.network.doctor.stored_state import check_stored_state
+from keeper.network.doctor.chains import check_stored_state
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing import breakers

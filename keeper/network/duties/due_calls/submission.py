@@ -80,8 +80,9 @@ class Submitter:
     async def _batch(
         self, watcher: Watcher, calls: Sequence[DueCall], profile: TransactionProfile
     ) -> Outcomes:
-        others = len(set(calls)) - 1
-        why = calls[0].description + f" and of {others} more" * bool(others)
+        why = calls[0].description
+        if others := len(set(calls)) - 1:
+            why += f" and of {others} more"
         # The gas of a fill varies too much to reuse the estimate of an earlier batch.
         batches = ChainBatches(watcher.chain, self._executor, profile, why)
         sent = await batches.send([ContractCall(call.chain, call.to, call.data) for call in calls])

@@ -75,10 +75,8 @@ def upkeep_calls(
     for one in vault.migrating_vaults(spec, table, now):
         yield from _moves(snapshot, one, table, worth_gas_uusd(parameters, spec.id))
     if venue := spec.contract("Perps"):
-        pot, least = (
-            perps.realised_of(spec, table, pot_account(network, venue)),
-            min_pot(parameters),
-        )
+        pot = perps.realised_of(spec, table, pot_account(network, venue))
+        least = min_pot(parameters)
         if pot >= least:
             yield DueCall(spec.id, venue, "distribute", first=pot, check=Check(range(least)))
     if bonds := spec.contract("Bonds"):

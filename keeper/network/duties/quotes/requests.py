@@ -8,7 +8,7 @@ so that neither new orders nor a market without a price displace the others.
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from keeper.chain.index.observation import (
     MAX_BOOKS,
@@ -25,6 +25,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.quotes import DueTerms
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.head_logs import HeadLogs
+from keeper.network.duties.quotes.sender import QuoteSender
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_price, stake_uusd
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.quotes.pricing import QUOTED_AGES_S, MarketPricing, ViewPricing
@@ -46,18 +47,6 @@ class QuoteInputs(NamedTuple):
     orders: tuple[SeenOrder, ...] = ()
     rounds: tuple[SeenRound, ...] = ()
     places: tuple[int, ...] = ()
-
-
-class QuoteHolder(Protocol):
-    """The part of a member that sends quotes."""
-
-    def holds(self, order: SeenOrder) -> bool:
-        """Return whether it has a quote for an order, with the votes."""
-        ...
-
-    def could_send(self, chain: ChainId, terms: DueTerms, stake_uusd: int) -> bool:
-        """Return whether it would pay for an order's fill at the present fees."""
-        ...
 
 
 class _Candidate(NamedTuple):
@@ -82,7 +71,7 @@ class QuoteRequests:
         setting: EpochSetting,
         watchers: Mapping[ChainId, Watcher],
         head_logs: Mapping[ChainId, HeadLogs],
-        holder: QuoteHolder,
+        holder: QuoteSender,
         exchange_prices: ExchangePrices,
     ) -> None:
         self._network, self._watchers, self._head_logs = setting.network, watchers, head_logs

@@ -11,38 +11,45 @@ an order's cap, its owner can send the quote.
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import batched
-from typing import Protocol
 
 import structlog
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.chain.index.observation import SeenOrder
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Fees
 from keeper.common.errors import RemoteFault, StoreBlockedError
+from keeper.common.hashing import keccak
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.timing.aligned_sleep import aligned_deadline
 from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.common.units import PPM, ChainId
+from keeper.contracts.port import Call
 from keeper.contracts.quotes import DueTerms, LoggedDue, VotedQuote
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.contracts.triggers import DUST_UUSD
-from keeper.network.duties.batches import MAX_CALLS
+from keeper.network.duties.authorization import Authorizations
+from keeper.network.duties.batches import MAX_CALLS, ChainBatches
 from keeper.network.duties.due_calls.call import GasCap
 from keeper.network.duties.due_calls.ledger import CallLedger
 from keeper.network.duties.due_calls.orders import FILL_GAS, paid_cap_uusd, unpaid_cap_uusd
 from keeper.network.duties.due_calls.venue import OVER_BUDGET, over_cap
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_uusd
-from keeper.network.duties.quotes.submission import shared_profile, submit_quotes
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.quotes.pricing import ViewPricing
 from keeper.snapshot.quotes.rule import QUOTE_KIND
-from keeper.snapshot.seals import SealedView, voted_quotes
+from keeper.snapshot.seals import voted_quotes
 from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import TRADE_PROFILE, TransactionProfile
+from keeper.transactions.request import TaskOutcome
 
 log = structlog.get_logger(__name__)
 
@@ -54,12 +61,68 @@ SENT_S = 60.0
 """A quote that is not sent after this long is overdue, while it is still valid."""
 
 
-class VotedViews(Protocol):
-    """The source of a member's votes."""
+FillOutcome = tuple[TaskOutcome, Sequence[int]]
+"""A transaction's outcome, and the simulated fee of each of its fills."""
 
-    def view_with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
-        """Return a view that decided a leaf, with its finality votes; None if there is none."""
-        ...
+
+@dataclass(frozen=True, slots=True)
+class SentQuotes:
+    """The transactions for some quotes, and by position why a quote was in none of them."""
+
+    outcomes: Sequence[FillOutcome]
+    refusals: dict[int, str] = field(default_factory=dict)
+
+
+def shared_profile(caps: Sequence[GasCap], stake_uusd: int, wei_per_usd: int) -> TransactionProfile:
+    """Return the profile of one call of a transaction, which has an equal share of all caps."""
+    return replace(
+        TRADE_PROFILE,
+        cap_wei=sum(cap.uusd for cap in caps) * wei_per_usd // (PPM * len(caps)),
+        # A small cap could otherwise block the account's later nonces in a gas spike.
+        urgent=any(cap.is_for_trigger or cap.is_unpaid for cap in caps),
+        stake_uusd=stake_uusd,
+    )
+
+
+async def submit_quotes(
+    watcher: Watcher,
+    executor: Executor,
+    profile: TransactionProfile,
+    quotes: Sequence[VotedQuote],
+    payee: bytes,
+) -> SentQuotes:
+    """Send a view's votes and the fills that would succeed, and wait until they are mined.
+
+    On a chain without Multicall3, the votes and each fill are transactions of their own.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    votes = quotes[0].votes_call(watcher.spec)
+    fills = [quote.fill_call(watcher.spec, payee) for quote in quotes]
+    why = f"fill the orders that view {quotes[0].view} has quoted"
+    batches = ChainBatches(watcher.chain, executor, profile, why)
+    if (sent := await batches.send([votes, *fills], preparing=1)) is None:
+        submit = partial(_submit_alone, executor, profile, watcher.time + profile.lifetime_s, why)
+        await submit(votes)  # it is refused if the root is stored already
+        return SentQuotes(await gather([partial(submit, fill) for fill in fills]))
+    filled = sum(event.topics[:1] == (FILLED_TOPIC,) for event in sent.logs)
+    fees = [unsigned(output, 0) for output in sent.outputs if output][:filled]
+    refusals = {at - 1: reason for at, reason in sent.refusals.items() if at}
+    return SentQuotes([(sent.outcome, fees)] if sent.outcome else [], refusals)
+
+
+async def _submit_alone(
+    executor: Executor, profile: TransactionProfile, deadline: int, why: str, call: Call
+) -> FillOutcome:
+    fees: list[int] = []
+    key = keccak(f"{call.chain} {deadline}".encode() + call.to + call.data)
+    outcome = await executor.submit(
+        profile.request(key, call, deadline, why),
+        wait_for_finality=False,
+        on_simulated=lambda simulation, _: fees.append(unsigned(simulation.output, 0)),
+    )
+    return outcome, fees
 
 
 @dataclass(slots=True, eq=False)
@@ -103,7 +166,7 @@ class QuoteSender:
         me: int,
         watchers: Mapping[ChainId, Watcher],
         head_logs: Mapping[ChainId, HeadLogs],
-        views: VotedViews,
+        views: Authorizations,
         executor: Executor,
         ledger: CallLedger,
         can_pay: Callable[[ChainId], bool] = lambda _: True,

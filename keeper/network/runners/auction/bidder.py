@@ -219,12 +219,7 @@ class Bidder:
         return Commit(self.epoch, self.config, view, self.address, vector.commitment, sign(digest))
 
     def follow(self, view: int, state: AwardState) -> tuple[list[bytes], list[OpenAward]]:
-        """Return bodies to reveal now, and every open award in which this keeper is first.
-
-        Args:
-            view: the view of the snapshot.
-            state: its competition state.
-        """
+        """Return the bodies to reveal now, and each open award in which this keeper is first."""
         reveals = []
         running = {state.collecting, *state.late}
         for round_ in state.revealing:

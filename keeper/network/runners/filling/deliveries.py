@@ -7,6 +7,7 @@ import math
 from collections import Counter
 from collections.abc import (
     AsyncIterator,
+    Awaitable,
     Callable,
     Container,
     Iterator,
@@ -24,8 +25,9 @@ from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.metrics import Metrics
-from keeper.common.pending_work import PendingWork
+from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Schedule
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import address
@@ -37,7 +39,6 @@ from keeper.network.runners.filling.funds import (
     is_filled,
     reverts_at,
 )
-from keeper.network.runners.filling.undelivered import UndeliveredOrders
 from keeper.snapshot.competition.order_state import OrderAward
 from keeper.snapshot.settlement.deliverable import Deliverable
 from keeper.transactions.executor import Executor
@@ -54,6 +55,50 @@ LAG_PAUSES_S = (1, 1, 2, 4, 8, 16)
 """The pauses after which a fill is tried again if the endpoint may lack its approval."""
 _VANISHED = "a reorg removed it"
 _UNSENT = Status.REFUSED, Status.REHEARSED
+
+
+CHECK_S = 30.0
+"""The interval for looking for rivals' fills. An order stays open until such a fill is final."""
+MAX_ORDERS = 16
+"""The failed orders that are listed. Each costs one call in each check.
+
+Flood: outsiders can make deliveries fail. Further orders are not listed, while the alert stands for
+the earlier ones.
+"""
+
+
+class UndeliveredOrders:
+    """The failed orders with their causes. `is_filled` reads an order's state at the head.
+
+    The filler gives an order up within seconds, which `FailedAttempts` does not count as lasting.
+    """
+
+    def __init__(self, is_filled: Callable[[Deliverable], Awaitable[bool]]) -> None:
+        self._is_filled = is_filled
+        self._orders: dict[bytes, tuple[Deliverable, str]] = {}
+        self._checks = Schedule()
+
+    def finish(self, deliverable: Deliverable, failure: str) -> None:
+        """Record the end of a delivery, and why it failed if it did."""
+        self._orders.pop(deliverable.open.id, None)
+        if failure and len(self._orders) < MAX_ORDERS:
+            self._orders[deliverable.open.id] = deliverable, failure
+
+    async def update(self, open_orders: Container[bytes]) -> None:
+        """Forget the orders that are no longer open, and those that a rival has filled."""
+        self._orders = {order: row for order, row in self._orders.items() if order in open_orders}
+        if not self._checks.start_if_due(CHECK_S):
+            return
+        for order, (deliverable, _) in list(self._orders.items()):
+            with suppress(RemoteFault):  # the order stays listed
+                if await self._is_filled(deliverable):
+                    self._orders.pop(order, None)
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield each order with the cause of its last failure."""
+        for order, (deliverable, cause) in self._orders.items():
+            chain = deliverable.open.destination
+            yield PendingWork("undelivered order", chain, order, SEND_S, cause, about=order)
 
 
 def reservation_of(deliverable: Deliverable) -> Reservation:

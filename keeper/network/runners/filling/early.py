@@ -182,10 +182,8 @@ class EarlyFills:
         """
         if order.id not in self._fills:
             return False
-        chain, query = (
-            self._watchers[order.origin].chain,
-            encode_call("Intents", "orders", order.id),
-        )
+        chain = self._watchers[order.origin].chain
+        query = encode_call("Intents", "orders", order.id)
         locked = await chain.call(self._settlers[order.origin], query, (await chain.head()).ref)
         return (unsigned(locked, 2), locked[96:128]) != (order.input_amount, order.data_hash)
 

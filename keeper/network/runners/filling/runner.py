@@ -123,11 +123,9 @@ class Filler(PolicyLoop):
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
         self._build_view, self._bidder, self._early = build_view, bidder, early
-        self._account, self._member_index, self._committee_size = (
-            account,
-            member_index,
-            committee_size,
-        )
+        self._account = account
+        self._member_index = member_index
+        self._committee_size = committee_size
         self._turns = RoundRobin[bytes](committee_size, TURN_MS)
         self._auctions = NO_ORDERS
         self._book = OrderBook(network)
@@ -309,10 +307,8 @@ class Filler(PolicyLoop):
         The turn of the award's next keeper begins when the missed window is final. If the order
         would expire before that, any keeper may fill it once the window has ended.
         """
-        deliverable, now = (
-            self._open_orders.get(award.task.order),
-            self._watchers[award.destination].time,
-        )
+        deliverable = self._open_orders.get(award.task.order)
+        now = self._watchers[award.destination].time
         if deliverable is None or self._newest is None or now <= award.until:
             return True
         finality = now - self._newest.cut[award.destination].timestamp

@@ -70,10 +70,8 @@ class PendingOrders:
         self._fills[chain].start()
 
     def _usual_ms(self, chain: ChainId) -> int:
-        measured_ms, has_expired = (
-            self._latency_ms[chain],
-            self._fills[chain].is_due(LATENCY_LIFE_S),
-        )
+        measured_ms = self._latency_ms[chain]
+        has_expired = self._fills[chain].is_due(LATENCY_LIFE_S)
         return min(measured_ms, ASSUMED_LATENCY_MS) if has_expired else measured_ms
 
     def drop(self, order: PendingOrder) -> None:

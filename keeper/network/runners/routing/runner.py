@@ -246,10 +246,8 @@ class RoutingRunner(PolicyLoop):
             if terms.fault:
                 lane_name = f"{bridge.name} to {chain_name(crossing.destination)}"
                 self._lane_problems.setdefault(crossing.origin, f"{lane_name}: {terms.fault}")
-            address, other_latencies = (
-                bridge.address(crossing),
-                self._traffic.latencies_of(bridge.name, crossing),
-            )
+            address = bridge.address(crossing)
+            other_latencies = self._traffic.latencies_of(bridge.name, crossing)
             late_ms = self._limits.late_after * bridge.timing.p95_ms
             history = lane_history(
                 by_lane.get((address, crossing), ()), terms, other_latencies, now_ms, late_ms

@@ -198,10 +198,8 @@ class ShipmentTracker:
         if before is None:
             return {} if self._written_off else None
         for shipment_id, (debited, credited) in now.items():
-            changed, (was_debited, was_credited) = (
-                self._shipments[shipment_id],
-                before.get(shipment_id, (0, 0)),
-            )
+            changed = self._shipments[shipment_id]
+            (was_debited, was_credited) = before.get(shipment_id, (0, 0))
             changes[changed.origin] = changes.get(changed.origin, 0) + was_debited - debited
             changes[changed.destination] = (
                 changes.get(changed.destination, 0) + credited - was_credited
@@ -428,7 +426,8 @@ class ShipmentTracker:
         self, shipment: Shipment, observations: ShipmentObservation, now_ms: int
     ) -> str:
         if (bridge := self._bridge(shipment)) is None:
-            return "its bridge is no longer configured, so it is not tracked" * shipment.open
+            untracked = "its bridge is no longer configured, so it is not tracked"
+            return untracked if shipment.open else ""
         # An attestation is fetched and delivered only while the keeper runs and reads the chain.
         started_ms = self._started_ms if isinstance(bridge, AttestedBridge) else 0
         if shipment.crossing.destination in self._faults:
@@ -445,7 +444,6 @@ class ShipmentTracker:
         return f"{text}; {tracked.delay}" if text and tracked and tracked.delay else text
 
     def _log_end(self, shipment: Shipment) -> None:
-        """Log and count the end of a shipment."""
         self._sending.discard(shipment.id)
         self._proofs.forget(shipment.id)
         self._final_stages.forget(shipment.id)

@@ -85,10 +85,8 @@ def serve_pools(context: Context, ledger: LossLedger, balances: VaultBalances) -
             continue
         stale_holdings = stale_value(context, holdings.asset_values)
         value = pool_value(holdings, ledger, pool_account(network, spec.id)).without(stale_holdings)
-        stale_positions, granted = (
-            stale_value(context, holdings.held_back),
-            _credits(context, spec, records),
-        )
+        stale_positions = stale_value(context, holdings.held_back)
+        granted = _credits(context, spec, records)
         for_flows = _held_for_flows(context, spec.id)
         uncollected = _uncollected(context, spec.id, value.low, balances)
         risk = _token_risk(context, spec, value.low)

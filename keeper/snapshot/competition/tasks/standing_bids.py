@@ -34,14 +34,7 @@ def standing_tasks(
     prices: Mapping[bytes, AgreedPrice],
     book: Book,
 ) -> list[LiquidationTask]:
-    """Return the tasks that the positions nearest to liquidation would be, nearest first.
-
-    Args:
-        network: the contents of network.json.
-        parameters: the governed parameters in force.
-        prices: the agreed prices.
-        book: the legs and margins of all accounts.
-    """
+    """Return the tasks that the positions nearest to liquidation would be, nearest first."""
     near = book.columns.near(parameters.competition.standing_health_ppm) & ~book.columns.unhealthy
     tasks: list[LiquidationTask] = []
     for account in book.lowest_health(near & book.without(system_accounts(network))):

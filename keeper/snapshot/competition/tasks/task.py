@@ -146,10 +146,10 @@ AwardedTasks = Mapping[Position, LiquidationTask]
 
 
 @lru_cache(maxsize=4 * MAX_TASKS)
-def task_id(network: bytes, epoch: int, view: int, subject: bytes, kind: int = LIQUIDATE) -> bytes:
+def task_id(network: bytes, epoch: int, view: int, subject: bytes) -> bytes:
     """Return the id of a task."""
     types = ("bytes32", "bytes32", "uint32", "uint64", "bytes32", "uint8")
-    return abi_hash(types, (_TASK, network, epoch, view, subject, kind))
+    return abi_hash(types, (_TASK, network, epoch, view, subject, LIQUIDATE))
 
 
 def final_size(context: Context, target: Target) -> int:

@@ -9,10 +9,9 @@ import pytest
 import trio
 
 from keeper.chain.evm import codec
-from keeper.chain.evm.bloom import bloom_bits
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.control_logs import HOLD_S
-from keeper.chain.evm.logs import FIRST_SPAN
+from keeper.chain.evm.logs import FIRST_SPAN, bloom_bits
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.log_ranges import read_logs
 from keeper.chain.rpc import Request, RpcError, endpoint_down

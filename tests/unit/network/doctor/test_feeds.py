@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.rpc import RpcError
 from keeper.common.units import symbol
-from keeper.network.doctor.feeds import check_feeds, check_tokens
+from keeper.network.doctor.contracts import check_feeds, check_tokens
 from keeper.node.doctor.finding import Grade
 from keeper.settings.network import Feed, Token
 from keeper.settings.parameters import Parameters
