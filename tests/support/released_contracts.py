@@ -16,7 +16,15 @@ from keeper.contracts.releases import CURRENT_VERSION, runtime_layout
 ROOT = Path(__file__).resolve().parents[2]
 GRACE_S = 60
 """The time without liquidations after a pause, which `Breaker` took before version 7."""
-COMMITS = {1: "e64771d", 2: "57c5806", 3: "8f0754b9", 4: "e9c6f473", 5: "217e123b", 6: "d4fd431e"}
+COMMITS = {
+    1: "e64771d",
+    2: "57c5806",
+    3: "8f0754b9",
+    4: "e9c6f473",
+    5: "217e123b",
+    6: "d4fd431e",
+    7: "f4d2b5b7",
+}
 
 
 def sample_code(creation: bytes) -> bytes:

@@ -2,8 +2,10 @@
 
 from dataclasses import replace
 
+import pytest
+
 from keeper.contracts import artifact
-from keeper.contracts.releases import is_released
+from keeper.contracts.releases import PROVEN_VERSIONS, is_released
 from keeper.network.deploy.creation import (
     Arguments,
     Delays,
@@ -13,7 +15,7 @@ from keeper.network.deploy.creation import (
 )
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from tests.support.released_contracts import COMMITS, released_creation, sample_code
+from tests.support.released_contracts import released_creation, sample_code
 
 
 def test_immutables_do_not_matter_but_every_byte_of_code_does():
@@ -26,8 +28,8 @@ def test_immutables_do_not_matter_but_every_byte_of_code_does():
     assert not is_released("Perps", code)
 
 
-def test_a_chain_and_its_next_vault_have_the_released_creation_code():
-    version = max(COMMITS)
+@pytest.mark.parametrize("version", PROVEN_VERSIONS)
+def test_a_chain_and_its_next_vault_have_the_released_creation_code(version):
     arguments = Arguments(b"\1" * 20, Delays(), True, (), {}, wrapped=b"\2" * 20).publish()
     chain = ChainSpec(1, (), (), (), version=version, arguments=arguments)
     made = chain_creations(bytes(32), Parameters.devnet([1]), chain, hub=True)
