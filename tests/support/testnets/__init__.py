@@ -2,6 +2,6 @@
 
     python -m tests.support.testnets FOLDER
 
-That plays a founder's first day. Sepolia is geth under the Amsterdam fork. The rollups are anvils
-behind endpoints that add each rollup's fees. Call `clock.install` before importing these modules.
+That plays a founder's first day. Sepolia is geth under the Amsterdam fork. The rollups are
+`WorldChain`s behind endpoints that add each rollup's fees.
 """

@@ -1,10 +1,13 @@
-"""The three chains and their endpoints. Each mines its due blocks when it is asked something."""
+"""The three chains and their endpoints. Each mines its due blocks when it is asked something.
+
+Sepolia is no `WorldChain`, because only geth has the Amsterdam fork.
+"""
 
 import http.client
 import itertools
 import json
-import select
 import socket
+from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
@@ -15,15 +18,18 @@ from typing import Any
 from eth_abi.abi import decode
 
 from keeper.chain.evm.codec import to_hex
+from keeper.chain.evm.multicall import MULTICALL3
 from keeper.common.abi import calldata
 from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.nodes.geth import GAS_LIMIT
+from keeper.devnet.protocols import multicall
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction, unsigned_of
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import NodeError, encode_call, result_of
+from tests.support.faults.chain import ChainRules, WorldChain
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 
@@ -45,74 +51,42 @@ def _bytes(text: str) -> bytes:
     return bytes.fromhex(text[2:])
 
 
-class Testnet:
-    """A node that mines only on request, and the endpoint in front of it."""
+class Testnet(ABC):
+    """A node, and the endpoint in front of it."""
 
     id: ChainId
     block_s: int
     finality: FinalitySteps
 
-    def __init__(self, port: int, genesis_s: int) -> None:
+    def __init__(self, port: int) -> None:
         self.port, self.url = port, f"http://127.0.0.1:{port}"
-        self.accepted: list[str] = []
-        """The hashes of the transactions that came through the endpoint."""
-        self._times = [genesis_s]
+        self.accepted: dict[str, bytes] = {}
+        """The transactions that came through the endpoint, by their hashes."""
         self._nonces = defaultdict[bytes, Iterator[int]](itertools.count)
-        self._answers: dict[bytes, bytes] = {}
-        """The node's answers since its last change, which save CPU time."""
-        self._link = http.client.HTTPConnection("127.0.0.1", port)
-        while True:
-            with suppress(ConnectionRefusedError):
-                self._link.connect()
-                break
-            select.select([], [], [], 0.05)  # `time.sleep` is virtual
 
+    @abstractmethod
     def call(self, method: str, *params: Any) -> Any:
         """Return the node's own result, or raise its `NodeError`."""
-        body = encode_call(method, params)
-        if body not in self._answers:
-            try:
-                self._answers[body] = self._post(body)
-            except OSError:  # geth closes an idle connection
-                self._link.close()
-                self._answers[body] = self._post(body)
-        answer = self._answers[body]
-        if method == "eth_sendRawTransaction" or not method.startswith("eth_"):
-            self._answers.clear()
-        return result_of(answer)
 
-    def _post(self, body: bytes) -> bytes:
-        self._link.request("POST", "/", body, {"Content-Type": "application/json"})
-        return self._link.getresponse().read()
-
-    def send(
-        self, to: bytes, data: bytes = b"", value: int = 0, gas: int = 0, key: bytes = _FAUCET_KEY
-    ) -> str:
+    def send(self, to: bytes, data: bytes = b"", value: int = 0) -> str:
         """Send a transaction past the endpoint, and return its hash. An empty `to` creates."""
+        raw = self._signed(_FAUCET_KEY, to, data, value, 500_000 if to else 10_000_000)
+        return str(self.call("eth_sendRawTransaction", raw))
+
+    def _signed(self, key: bytes, to: bytes, data: bytes, value: int, gas: int) -> str:
         nonce = next(self._nonces[key])
-        gas = gas or (500_000 if to else 10_000_000)
         unsigned = UnsignedTransaction(self.id, nonce, to, data, value, gas, _OFFER)
-        return str(self.call("eth_sendRawTransaction", to_hex(Signer(key).sign(unsigned)[1])))
+        return to_hex(Signer(key).sign(unsigned)[1])
 
     def create(self, code: bytes) -> bytes:
         """Mine a contract's creation in the next block, and return its address."""
         sent, receipt = self.send(b"", code), None
         while receipt is None:
-            self._mine(1)
+            clock.skip_to(clock.now() + self.block_s)
             with suppress(NodeError):  # geth is still indexing
                 receipt = self.call("eth_getTransactionReceipt", sent)
         assert receipt["status"] == "0x1", receipt
         return _bytes(receipt["contractAddress"])
-
-    def catch_up(self, until_s: float | None = None) -> None:
-        """Mine the blocks that are due now, or were due at an earlier time."""
-        if (due := int((until_s or clock.now()) - self._times[-1]) // self.block_s) > 0:
-            self._mine(due)
-
-    def _mine(self, count: int) -> None:
-        self.call("anvil_setBlockTimestampInterval", self.block_s)
-        self.call("anvil_mine", hex(count))
-        self._times += [self._times[-1] + self.block_s * (1 + at) for at in range(count)]
 
     def fees_paid(self) -> int:
         """Return the wei that the accepted transactions have paid."""
@@ -124,7 +98,6 @@ class Testnet:
 
     def answer(self, request: HttpRequest) -> HttpReply:
         """Answer one request to the endpoint."""
-        self.catch_up()
         calls = json.loads(request.body)
         if not isinstance(calls, list):
             return json_reply(self._reply(calls))
@@ -134,12 +107,9 @@ class Testnet:
         return json_reply(list(map(self._reply, calls)))
 
     def _reply(self, call: dict[str, Any]) -> dict[str, Any]:
-        final_s = clock.now() - self.finality.age_s(clock.now())
-        final = hex(max(0, bisect_right(self._times, final_s) - 1))
-        params = [final if one in ("finalized", "safe") else one for one in call.get("params", ())]
         frame = {"jsonrpc": "2.0", "id": call["id"]}
         try:
-            return frame | {"result": self.result(call["method"], params)}
+            return frame | {"result": self.result(call["method"], call.get("params", []))}
         except NodeError as error:
             return frame | {"error": error.error}
 
@@ -152,8 +122,8 @@ class Testnet:
             if last - first >= MAX_LOG_BLOCKS:
                 raise NodeError(f"eth_getLogs is limited to a {MAX_LOG_BLOCKS} block range", -32600)
         result = self.call(method, *params)
-        if method == "eth_sendRawTransaction" and result not in self.accepted:
-            self.accepted.append(result)
+        if method == "eth_sendRawTransaction":
+            self.accepted[result] = _bytes(params[0])
         return result
 
 
@@ -163,22 +133,49 @@ class Sepolia(Testnet):
     id, block_s, finality = SEPOLIA, 12, ETHEREUM_STEPS
 
     def __init__(self, port: int, genesis_s: int, ipc: Path) -> None:
-        super().__init__(port, genesis_s)
-        self._ipc, self.held_fee = ipc, 0
+        super().__init__(port)
+        self._ipc = ipc
+        self.held_fee = 0
+        self._times = [genesis_s]
+        self._answers: dict[bytes, bytes] = {}
+        """The node's answers since its last change, which save CPU time."""
+        self._link = http.client.HTTPConnection("127.0.0.1", port)
 
-    def _mine(self, count: int) -> None:
-        for _ in range(count):
+    def call(self, method: str, *params: Any) -> Any:
+        while self._times[-1] + self.block_s <= clock.now():
             if self.held_fee:
                 self._burn()
             self._commit(self._times[-1] + self.block_s)
+        final_s = clock.now() - self.finality.age_s(clock.now())
+        final = hex(max(0, bisect_right(self._times, final_s) - 1))
+        return self._ask(
+            method, *(final if one in ("finalized", "safe") else one for one in params)
+        )
+
+    def _ask(self, method: str, *params: Any) -> Any:
+        body = encode_call(method, params)
+        if body not in self._answers:
+            try:
+                self._answers[body] = self._post(body)
+            except OSError:  # geth closes an idle connection
+                self._link.close()
+                self._answers[body] = self._post(body)
+        answer = self._answers[body]
+        if method == "eth_sendRawTransaction":
+            self._answers.clear()
+        return result_of(answer)
+
+    def _post(self, body: bytes) -> bytes:
+        self._link.request("POST", "/", body, {"Content-Type": "application/json"})
+        return self._link.getresponse().read()
 
     def _burn(self) -> None:
         """Use the gas after which the base fee is nearest to `held_fee`. Half a block keeps it."""
-        fee = int(self.call("eth_feeHistory", "0x1", "latest", [])["baseFeePerGas"][-1], 16)
+        fee = int(self._ask("eth_feeHistory", "0x1", "latest", [])["baseFeePerGas"][-1], 16)
         target = GAS_LIMIT // 2
         gas = min(target + 8 * target * (self.held_fee - fee) // fee, 3 * target // 2)
         for _ in range(3 if gas > 1_000_000 else 0):
-            self.send(BURNER, gas=gas // 3, key=_BURNER_KEY)
+            self._ask("eth_sendRawTransaction", self._signed(_BURNER_KEY, BURNER, b"", 0, gas // 3))
 
     def _commit(self, timestamp: int) -> None:
         attributes = {
@@ -199,7 +196,20 @@ class Sepolia(Testnet):
         self._answers.clear()
 
 
-class BaseSepolia(Testnet):
+class Rollup(Testnet):
+    """A chain with the least base fee."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        rules = ChainRules(1000 * self.block_s, self.finality, 7, 7, TIP)
+        self._chain = WorldChain(self.id, port, rules)
+        self._chain.anvil("anvil_setCode", to_hex(MULTICALL3), to_hex(multicall.CODE))
+
+    def call(self, method: str, *params: Any) -> Any:
+        return self._chain.call(method, *params)
+
+
+class BaseSepolia(Rollup):
     """Adds the OP stack's fees, at a constant price for each byte, and an operator fee."""
 
     id, block_s, finality = BASE, 4, FinalitySteps(1_000, 120)
@@ -214,7 +224,7 @@ class BaseSepolia(Testnet):
             return _word(self.OPERATOR_WEI if is_operator_fee else size * self.BYTE_WEI)
         result = super().result(method, params)
         if method == "eth_getTransactionReceipt" and result:
-            size = len(_bytes(self.call("eth_getRawTransactionByHash", params[0])))
+            size = len(self.accepted.get(params[0], b""))
             fee, constant = hex(size * self.BYTE_WEI), hex(self.OPERATOR_WEI)
             return result | {"l1Fee": fee, "operatorFeeConstant": constant}
         return result
@@ -223,15 +233,15 @@ class BaseSepolia(Testnet):
         return super()._fee(receipt) + int(receipt["l1Fee"], 16) + self.OPERATOR_WEI
 
 
-class ArbitrumSepolia(Testnet):
+class ArbitrumSepolia(Rollup):
     """Charges for data in gas. A node refuses a gas limit only if it does not cover the data."""
 
     id, block_s, finality = ARBITRUM, 4, FinalitySteps(800, 384)
     CALM_BYTE_GAS = 40
     _NODE_INTERFACE = "0x" + "c8".zfill(40)
 
-    def __init__(self, port: int, genesis_s: int) -> None:
-        super().__init__(port, genesis_s)
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
         self.byte_gas = self.CALM_BYTE_GAS
         self.spiked_byte_gas = 0
         """If set, `byte_gas` takes this value between the next estimate and its transaction."""

@@ -27,7 +27,6 @@ COST_TOLERANCE = 0.2
 
 async def fund_founder(chain: Testnet, ether: float) -> None:
     """Send the founder ether, and wait until it has arrived."""
-    chain.catch_up()
     chain.send(address_of(KEYS["founder"]), value=int(ether * 10**18))
     await trio.sleep(2 * chain.block_s)
 
@@ -77,7 +76,6 @@ def fills(chain: Testnet) -> list[Any]:
 
 def traders_usdc(world: World) -> int:
     """Return the micro-dollars in the trader's wallet on the hub."""
-    world.hub.catch_up()
     data = calldata("balanceOf(address)", address("trader"))
     message = {"to": to_hex(world.contracts[SEPOLIA]["USDC"]), "data": to_hex(data)}
     return int(world.hub.call("eth_call", message, "latest"), 16)

@@ -4,9 +4,8 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, chdir, contextmanager
+from contextlib import chdir, contextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -15,21 +14,18 @@ import trio
 
 from keeper.bridges import known
 from keeper.chain.evm.codec import to_hex
-from keeper.chain.evm.multicall import MULTICALL3
 from keeper.common.abi import calldata
 from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, free_port, mnemonic_key
 from keeper.devnet.cluster import KeeperProcess
 from keeper.devnet.nodes import geth
-from keeper.devnet.protocols import multicall
 from keeper.network.deploy.contract_calls import creation
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.settings.keys import address_of
 from tests.support import in_process
 from tests.support.anvil import CACHE, pinned_anvil
 from tests.support.faults import clock
-from tests.support.faults.transport import Connection
 from tests.support.testnets.chains import (
     ARBITRUM,
     BASE,
@@ -41,7 +37,9 @@ from tests.support.testnets.chains import (
     Testnet,
 )
 from tests.support.virtual_devnet import commands
+from tests.support.virtual_devnet.anvils import serve, wait_until_listening
 from tests.support.virtual_devnet.geths import virtual_geths
+from tests.support.virtual_devnet.planned import write_private
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 SEPOLIA_FEE = 15 * GWEI
@@ -92,17 +90,13 @@ class World:
         plan = plan.replace("tick_ms = 1000", "tick_ms = 4000")  # it saves CPU time
         await trio.Path("net.toml").write_text(plan.replace('# min_bond = "1"', 'min_bond = "0.1"'))
 
-    def publish(self, chain: Testnet, ago_s: int = 0) -> None:
-        """Publish the price of ether on a chain, now or before the story began."""
-        at_s = clock.now() - ago_s
-        chain.catch_up(at_s)
-        report = calldata("report(int256,uint256)", self.price * 10**8, int(at_s) - 12)
+    def publish(self, chain: Testnet) -> None:
+        """Publish the price of ether on a chain."""
+        report = calldata("report(int256,uint256)", self.price * 10**8, int(clock.now()) - 12)
         chain.send(self.contracts[chain.id]["ETH"], report)
 
     async def run_feed(self, chain: Testnet) -> None:
-        """Publish at each heartbeat, starting with those since the feed's creation."""
-        for ago_s in range(FINAL_S, 0, -HEARTBEATS_S[chain.id]):
-            self.publish(chain, ago_s)
+        """Publish at each heartbeat."""
         while True:
             self.publish(chain)
             await trio.sleep(HEARTBEATS_S[chain.id])
@@ -169,50 +163,43 @@ def _rollup[Rollup: (BaseSepolia, ArbitrumSepolia)](
     )
     with subprocess.Popen([pinned_anvil(), *options.split()]) as process:
         try:
-            chain = kind(port, genesis_s)
-            chain.call("anvil_setCode", to_hex(MULTICALL3), to_hex(multicall.CODE))
-            yield chain
+            wait_until_listening(process, port)
+            yield kind(port)
         finally:
             process.kill()
 
 
 def run_on_testnets[T](folder: Path, story: Callable[[World], Awaitable[T]]) -> T:
     """Return the result of a story, which runs in an empty folder."""
-    start_s, open_stream = int(clock.now()), trio.open_tcp_stream
-    genesis_s = start_s - FINAL_S - 120
 
-    async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:
-        assert host in ("127.0.0.1", "localhost"), host
-        for chain in world.chains.values():
-            if chain.port == port:
-                return Connection(partial(partial, chain.answer), _LATENCY_S)
-        return await open_stream(host, port, **options)
+    async def main(world: World) -> T:
+        open_stream = trio.open_tcp_stream
 
-    async def main() -> T:
-        with commands.commands_in_loop():
+        async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:
+            assert host in ("127.0.0.1", "localhost"), host  # the plan knows public endpoints
+            return await open_stream(host, port, **options)
+
+        with commands.commands_in_loop(), patch("trio.open_tcp_stream", connect):
             async with trio.open_nursery() as nursery:
                 for chain in world.chains.values():
+                    serve(chain.port, chain.answer, _LATENCY_S)
                     nursery.start_soon(world.run_feed, chain)
-                await trio.sleep(30)
+                await trio.sleep(FINAL_S)
                 result = await story(world)
                 if world.member is not None:
                     await world.member.stop()
                 nursery.cancel_scope.cancel()
         return result
 
-    with ExitStack() as stack:
-        stack.enter_context(chdir(folder))
-        world = World(
-            stack.enter_context(_sepolia(genesis_s)),
-            stack.enter_context(_rollup(BaseSepolia, genesis_s)),
-            stack.enter_context(_rollup(ArbitrumSepolia, genesis_s)),
-        )
+    genesis_s = int(clock.now())
+    with (
+        chdir(folder),
+        _sepolia(genesis_s) as hub,
+        _rollup(BaseSepolia, genesis_s) as base,
+        _rollup(ArbitrumSepolia, genesis_s) as arbitrum,
+        patch.dict(os.environ, HOME=os.getcwd(), XDG_STATE_HOME=os.getcwd(), COLUMNS="200"),
+        virtual_keepers(has_operators=True) as virtual,
+    ):
         for name, key in KEYS.items():
-            Path(f"{name}.key").touch(0o600)
-            Path(f"{name}.key").write_text(key.hex())
-        with (
-            patch.dict(os.environ, HOME=os.getcwd(), XDG_STATE_HOME=os.getcwd(), COLUMNS="200"),
-            patch("trio.open_tcp_stream", connect),
-            virtual_keepers(start_s=start_s, has_operators=True) as virtual,
-        ):
-            return trio.run(main, clock=virtual)
+            write_private(f"{name}.key", key.hex())
+        return trio.run(main, World(hub, base, arbitrum), clock=virtual)

@@ -7,9 +7,11 @@ Requests block the event loop, so no time passes in them.
 import json
 import re
 import select
+import socket
+import subprocess
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 from unittest.mock import patch
 
@@ -84,13 +86,12 @@ class _VirtualAnvil:
             self._client.call("evm_setNextBlockTimestamp", self._timestamp)
 
 
-def _connect(process: trio.Process, port: int) -> AnvilClient:
+def wait_until_listening(process: trio.Process | subprocess.Popen[bytes], port: int) -> None:
+    """Wait in real time until a node has opened its port, or has ended."""
     while process.poll() is None:
-        try:
-            return AnvilClient(port)
-        except ConnectionRefusedError:
-            select.select([], [], [], 0.01)  # `time.sleep` is virtual
-    raise ChildProcessError(f"anvil has ended with status {process.returncode}")
+        with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+            return
+        select.select([], [], [], 0.01)  # `time.sleep` is virtual
 
 
 @contextmanager
@@ -112,7 +113,8 @@ def virtual_anvils(
             words += "--timestamp", str(int(clock.now()))
         process, port = await open_process(words, **options), int(words[words.index("--port") + 1])
         automines = "--no-mining" not in command
-        anvil = _VirtualAnvil(_connect(process, port), steps, automines=automines)
+        wait_until_listening(process, port)
+        anvil = _VirtualAnvil(AnvilClient(port), steps, automines=automines)
         serve(port, anvil.answer, latency_s)
         return process
 

@@ -1,17 +1,16 @@
 """Let geth answer on virtual time. Its requests block the event loop, so no time passes in them."""
 
 import select
-import socket
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
 import trio
 
 from keeper.devnet.nodes.geth_chain import GethChain
-from tests.support.virtual_devnet.anvils import LATENCY_S
+from tests.support.virtual_devnet.anvils import LATENCY_S, wait_until_listening
 
 ANSWER_S = 60.0
 """The real time after which virtual time goes on without geth's answer."""
@@ -36,13 +35,6 @@ def _blocking(stream: trio.SocketStream) -> trio.SocketStream:
 
 def _is_geth(command: Sequence[object]) -> bool:
     return "--datadir" in command or "dumpgenesis" in command
-
-
-def _wait_until_listening(process: trio.Process, port: int) -> None:
-    while process.poll() is None:
-        with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
-            return
-        select.select([], [], [], 0.01)  # `time.sleep` is virtual
 
 
 async def _wait_for_finality(chain: GethChain) -> None:
@@ -73,7 +65,7 @@ def virtual_geths() -> Iterator[None]:
         process = await open_process([*command, "--history.logs.disable"], **options)
         port = int(command[command.index("--http.port") + 1])
         ports.add(port)
-        _wait_until_listening(process, port)
+        wait_until_listening(process, port)
         return process
 
     async def connect(host: str, port: int, **options: Any) -> trio.abc.Stream:
