@@ -3,10 +3,12 @@
 `PYTHONPATH=. python scripts/benches/_economy.py [SEEDS [FIRST_SEED]]`.
 """
 
+import re
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import product
+from typing import Any
 
 from tests.support.campaign.equal_lenders import EqualLendersRun
 from tests.support.campaign.open_gains import OpenGainRun
@@ -21,11 +23,9 @@ from tests.support.figures import at_most, figure
 
 SEEDS = 48
 PROPERTIES = ("pool value", "no subsidy", "paid to wait", "spent once", "small lenders", "told why")
-Run = SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun | RaceRun
-Runs = Iterator[tuple[str, Run | UncoveredPoolRun | LostAdvanceRun]]
 
 
-def _runs(seeds: range) -> Runs:
+def _runs(seeds: range) -> Iterator[tuple[str, Any]]:
     for seed in seeds:
         yield f"seed {seed}", OpenGainRun(seed)
         yield f"seed {seed}", SmallLendersRun(seed)
@@ -40,49 +40,34 @@ def _runs(seeds: range) -> Runs:
         yield f"seed {seed} on {day}", SolvencyRun(seed, crash_day(day))
 
 
-def _violations(seeds: range) -> Counter[str]:
-    violated, counts = Counter[str](), Counter[str]()
-    for label, run in _runs(seeds):
+def _violations(
+    runs: Iterable[tuple[str, Any]], counts: Counter[str] | None = None
+) -> Counter[str]:
+    """Return how many runs violate each property, and add their events to `counts`."""
+    violated = Counter[str]()
+    for label, run in runs:
         for name, detail in run.play().items():
             violated[name] += 1
             sys.stderr.write(f"{label}: {name}: {detail}\n")
-        counts.update("deleveraged" if it.task.pool else "liquidated" for it in run.net.awards)
-        counts.update(runs=1, views=run.net.view_number)
-    for name, count in sorted(counts.items()):
-        figure(f"campaign.economy.{name}", count, "times")
+        if counts is not None:
+            counts.update("deleveraged" if it.task.pool else "liquidated" for it in run.net.awards)
+            counts.update(runs=1, views=run.net.view_number)
     return violated
-
-
-def equal_lenders(seeds: range) -> None:
-    """Print how many runs at stopped feeds violate each property."""
-    violated = Counter[str]()
-    for seed in seeds:
-        for name, detail in EqualLendersRun(seed).play().items():
-            violated[name] += 1
-            sys.stderr.write(f"seed {seed}: {name}: {detail}\n")
-    at_most("campaign.equal_lenders", violated["equal lenders"], "violations", 0)
-    at_most("campaign.wind_down", violated["wind-down"], "violations", 0)
-
-
-def powerful(seeds: range) -> None:
-    """Print how many runs with a powerful party violate each property."""
-    violated = Counter[str]()
-    for seed, kind in product(seeds, POWERFUL_RUNS):
-        for name, detail in kind(seed).play().items():
-            violated[name] += 1
-            sys.stderr.write(f"seed {seed}: {name}: {detail}\n")
-    for name in POWER_PROPERTIES:
-        at_most(f"campaign.{name.replace(' ', '_')}", violated[name], "violations", 0)
 
 
 def main(count: int = SEEDS, first: int = 0) -> None:
     """Print how many runs violate each property."""
     seeds = range(first, first + count)
-    equal_lenders(seeds)
-    powerful(seeds[: SEEDS // 4])
-    violated = _violations(seeds)
-    for name in (*PROPERTIES, *RACE_PROPERTIES, *SHORTFALL_PROPERTIES):
-        at_most(f"campaign.{name.replace(' ', '_')}", violated[name], "violations", 0)
+    counts = Counter[str]()
+    violated = _violations((f"seed {seed}", EqualLendersRun(seed)) for seed in seeds)
+    powerful = product(seeds[: SEEDS // 4], POWERFUL_RUNS)
+    violated += _violations((f"seed {seed}", kind(seed)) for seed, kind in powerful)
+    violated += _violations(_runs(seeds), counts)
+    for name, times in sorted(counts.items()):
+        figure(f"campaign.economy.{name}", times, "times")
+    others = *POWER_PROPERTIES, *RACE_PROPERTIES, *SHORTFALL_PROPERTIES
+    for name in ("equal lenders", "wind-down", *PROPERTIES, *others):
+        at_most(f"campaign.{re.sub('[ -]', '_', name)}", violated[name], "violations", 0)
 
 
 if __name__ == "__main__":

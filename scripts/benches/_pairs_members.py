@@ -7,10 +7,7 @@ One trader after another sends the three commands, until each tick has occurred.
 Run this module as its own process: it replaces the clocks.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+from tests.support.faults.virtual_time import clock  # isort: skip
 
 from contextlib import suppress
 from dataclasses import replace
@@ -26,6 +23,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.decisions import Context, Decision
 from keeper.trader.connection.errors import StillPendingError
 from scripts.benches._trader_waits import DEPOSIT_USD, LEAVER, LONGS, Journey, play
+from tests.support.clusters import start_all
 from tests.support.contracts import E8, ETH_USD
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.resource_usage import progress
@@ -71,8 +69,7 @@ class LendingJourney(Journey):
         final_at = STEPS.final_at(clock.now())
         await self._renew_prices()
         await trio.sleep(final_at - LEAD_S - clock.now())
-        for member in self.cluster.keepers:
-            await member.start()
+        await start_all(self.cluster.keepers)
         await self.cluster.wait("a sealed view", all_sealed, LEAD_S)
 
     async def _renew_prices(self) -> None:

@@ -4,10 +4,7 @@ The devnet has one complete member and its CCTP stand-in, which takes 20 s for a
 Circle does at most. Each transfer has a trader of its own, and is timed from before its plan.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import tempfile
 from functools import partial
@@ -20,10 +17,9 @@ from keeper.common.hashing import keccak
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
-from keeper.devnet.launch import run_cluster
 from keeper.devnet.services import cctp_attester
 from keeper.trader import Client
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 from tests.support.faults.blocking import in_loop, run_blocking
 from tests.support.figures import at_most, figure
 from tests.support.in_process import run_client
@@ -63,10 +59,15 @@ async def _transfers(cluster: Cluster) -> None:
 
 
 async def _measure(folder: Path) -> None:
-    async with run_cluster(
-        folder, CACHE, keepers=1, chains=2, announce=progress, accounts=30, playground=True,
-        finality_s=FINALITY_S, tick_ms=TICK_MS,
-    ) as cluster:  # fmt: skip
+    async with devnet(
+        folder,
+        1,
+        announce=progress,
+        accounts=30,
+        playground=True,
+        finality_s=FINALITY_S,
+        tick_ms=TICK_MS,
+    ) as cluster:
         keys = cluster.keepers[0].keys
         assert keys is not None
         for chain in cluster.contracts:

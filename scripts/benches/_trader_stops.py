@@ -41,6 +41,7 @@ from keeper.network.duties.quotes.sender import VOTE_GAS, VOTES_GAS
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
+from tests.support.clusters import kill_all, start_all
 from tests.support.faults import clock
 from tests.support.faults.chain import ChainRules
 from tests.support.finality_steps import ETHEREUM_STEPS
@@ -174,8 +175,7 @@ class Stops(Journey):
         """Start the members once all is final, and return the RPC calls of one in a window."""
         await trio.sleep(ETHEREUM_STEPS.final_at(clock.now() + BLOCK_S) + 1 - clock.now())
         began = clock.now()
-        for member in self.members:
-            await member.start()
+        await start_all(self.members)
         await self.cluster.wait("a sealed view", all_sealed, 120, self.members)
         await trio.sleep(max(0, began + 60 - clock.now()))
         calls = Counter[str]()
@@ -328,11 +328,8 @@ class Stops(Journey):
 
     async def _restart(self) -> dict[str, Any]:
         async def restart() -> None:
-            for member in self.members:
-                member.kill()
-            for member in self.members:
-                await member.stop()
-                await member.start()
+            await kill_all(self.members)
+            await start_all(self.members)
 
         self.first_block = self.chain.head
         return await self._reach("restart", restart)

@@ -3,10 +3,7 @@
 The argument is the number of members. Run this module as its own process: it replaces the clocks.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+from tests.support.faults.virtual_time import clock  # isort: skip
 
 import json
 import sys

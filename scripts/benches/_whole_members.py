@@ -5,10 +5,7 @@
 Blocks and ticks take 1 s. Computing takes no virtual time.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import gc
 import json
@@ -26,7 +23,6 @@ from unittest.mock import patch
 import trio
 
 from keeper.chain.batching import AdaptiveBatcher
-from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet import launch
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, first_prices
@@ -34,6 +30,7 @@ from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.network.node import Node
 from p2p.transport.noise_io import Socket
+from tests.support.clusters import devnet
 from tests.support.virtual_devnet import keepers as tasks
 from tests.support.virtual_devnet.distance import distant_nodes
 from tests.support.virtual_devnet.rig import scratch_folder, virtual_keepers
@@ -187,9 +184,7 @@ def _exchange_prices(_: object) -> tuple[tuple[bytes, int, int], ...]:
 
 async def _run(folder: Path, job: str, members: int) -> Figures:
     trio.lowlevel.add_instrument(METER)
-    async with launch.run_cluster(
-        folder, CACHE, keepers=members, chains=2, announce=lambda _: None, tick_ms=1_000
-    ) as cluster:
+    async with devnet(folder, members) as cluster:
         await cluster.wait("a sealed view", liquidation.all_sealed, 90)
         return await JOBS[job](cluster, Feeds(cluster, first_prices(cluster)))
 

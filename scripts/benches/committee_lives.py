@@ -3,16 +3,7 @@
 See docs/development/faults.md.
 """
 
-# ruff: noqa: E402
-import os
-import sys
-
-if os.environ.get("PYTHONHASHSEED") != "0":  # a replay needs the same order of sets
-    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
 
 from collections import Counter
 
@@ -21,7 +12,7 @@ from tests.support.committee_lives.checker import LifeOutcome
 from tests.support.committee_lives.life import SEAL_DELAY_GOAL_S, Life
 from tests.support.committee_lives.network import run_on_network
 from tests.support.committee_lives.plan import Plan
-from tests.support.figures import at_most, figure
+from tests.support.figures import at_most, exit_by_goals, figure
 
 GOALS = {
     "Key": ("lost_keys", "violations"),
@@ -41,8 +32,8 @@ def live(outcome: LifeOutcome) -> None:
     run_on_network(lambda net: Life(plan, net, outcome).run(), is_old=plan.upgrades)
 
 
-def main() -> bool:
-    """Print the figures, and return whether all meet their goals."""
+def main() -> None:
+    """Print the figures."""
     options = parser_of("Run seeded lives of a committee.").parse_args()
     lives = outcomes_of("committee_lives", options, LifeOutcome, live)
     delays_s = [seconds for life in lives for seconds in life.seal_delays_s]
@@ -62,14 +53,12 @@ def main() -> bool:
     ):
         figure(f"committee_lives_{name}", value, unit)
     broken = Counter(text.partition(":")[0] for life in lives for text in life.violations)
-    goals = [
+    for kind, (name, unit) in GOALS.items():
         at_most(f"committee_lives_{name}", broken[kind], unit, 0)
-        for kind, (name, unit) in GOALS.items()
-    ]
     if delays_s:
-        goals.append(at_most("committee_lives_seal_delay", max(delays_s), "s", SEAL_DELAY_GOAL_S))
-    return all(goals)
+        at_most("committee_lives_seal_delay", max(delays_s), "s", SEAL_DELAY_GOAL_S)
 
 
 if __name__ == "__main__":
-    sys.exit(0 if main() else 1)
+    main()
+    exit_by_goals()

@@ -3,10 +3,7 @@
 The table goes to stderr. Each row has the level at which the defaults did worst against the best.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import argparse
 import os
@@ -22,7 +19,7 @@ from keeper.cli.main import app
 from tests.support.faults.defaults.set_ups import SET_UPS
 from tests.support.faults.defaults.user import LEVELS, Options, Result, SetUp, Step
 from tests.support.faults.runner import Runner, built
-from tests.support.figures import at_most, figure
+from tests.support.figures import at_most, exit_by_goals, figure
 from tests.support.generated.reference_pages import below
 
 MAX_GAP = 0.0025
@@ -90,8 +87,8 @@ def print_row(worst: Comparison, is_useful: bool) -> None:
     sys.stderr.write(ROW.format(set_up.name, size, worst.level, *losses, gap, outcome))
 
 
-async def main(options: argparse.Namespace) -> bool:
-    """Print the table and the figures, and return whether all meet their goals."""
+async def main(options: argparse.Namespace) -> None:
+    """Print the table and the figures."""
     os.environ["COLUMNS"] = "300"
     command, patterns = typer.main.get_command(app), options.set_up or ["*"]
     list(below(command, "keeper"))  # imports the commands once for all runs
@@ -115,13 +112,11 @@ async def main(options: argparse.Namespace) -> bool:
                 largest = max(largest, *(row.gap for row in rows))
     figure("defaults_set_ups", len(chosen), "set-ups")
     figure("defaults_largest_gap", 100 * largest, "% of the loan")
-    goals = (
-        at_most("defaults_losing", losing, "set-ups", 0),
-        at_most("defaults_refused", refused, "set-ups", 0),
-        at_most("defaults_without_effect", useless, "set-ups", 0),
-    )
-    return all(goals)
+    at_most("defaults_losing", losing, "set-ups", 0)
+    at_most("defaults_refused", refused, "set-ups", 0)
+    at_most("defaults_without_effect", useless, "set-ups", 0)
 
 
 if __name__ == "__main__":
-    sys.exit(0 if trio.run(main, parse()) else 1)
+    trio.run(main, parse())
+    exit_by_goals()

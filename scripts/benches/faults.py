@@ -4,22 +4,14 @@
 `python -m scripts.benches.faults --help`.
 """
 
-# ruff: noqa: E402
-import os
-import sys
-
-if os.environ.get("PYTHONHASHSEED") != "0":  # a replay needs the same order of sets
-    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
 
 import argparse
 import importlib
 import json
 import math
 import shlex
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict

@@ -3,23 +3,14 @@
 See docs/development/faults.md.
 """
 
-# ruff: noqa: E402
-import os
-import sys
-
-if os.environ.get("PYTHONHASHSEED") != "0":  # a replay needs the same order of sets
-    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
 
 import tempfile
 from functools import partial
 from pathlib import Path
 
 from scripts.benches._resumable_lives import outcomes_of, parser_of
-from tests.support.figures import at_most, figure
+from tests.support.figures import at_most, exit_by_goals, figure
 from tests.support.filler_lives.checker import GOAL_S, LifeOutcome
 from tests.support.filler_lives.life import Life, set_up_of
 from tests.support.filler_lives.plan import Plan
@@ -34,8 +25,8 @@ def live(cut_s: int | None, outcome: LifeOutcome) -> None:
         run_in_world(choices, lambda world: Life(plan, world, outcome).run(cut_s))
 
 
-def main() -> bool:
-    """Print the figures, and return whether all meet their goals."""
+def main() -> None:
+    """Print the figures."""
     parser = parser_of("Run seeded lives of a filler.")
     parser.add_argument("--minutes", type=int, help="end each life after so many minutes")
     options = parser.parse_args()
@@ -48,16 +39,12 @@ def main() -> bool:
     figure("filler_lives_outages", len(resumed), "outages after which a transfer was needed")
     figure("filler_lives_causes", sum(len(life.explained) for life in lives), "causes shown")
     figure("filler_lives_healthy", sum(life.healthy for life in lives), "transfers")
-    goals = (
-        at_most("filler_lives_resumed", max(resumed, default=0), "s", GOAL_S),
-        at_most("filler_lives_explained", max(life.explained_s for life in lives), "s", GOAL_S),
-        at_most(
-            "filler_lives_healthy_late", sum(one.healthy_late for one in lives), "transfers", 0
-        ),
-        at_most("filler_lives_violations", sum(bool(one.violations) for one in lives), "lives", 0),
-    )
-    return all(goals)
+    at_most("filler_lives_resumed", max(resumed, default=0), "s", GOAL_S)
+    at_most("filler_lives_explained", max(life.explained_s for life in lives), "s", GOAL_S)
+    at_most("filler_lives_healthy_late", sum(one.healthy_late for one in lives), "transfers", 0)
+    at_most("filler_lives_violations", sum(bool(one.violations) for one in lives), "lives", 0)
 
 
 if __name__ == "__main__":
-    sys.exit(0 if main() else 1)
+    main()
+    exit_by_goals()

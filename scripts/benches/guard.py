@@ -6,7 +6,6 @@ or from the folder in FLOWKEEPER_DATA.
 
 import os
 import random
-import sys
 from collections import Counter
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from keeper.common.units import PPM
 from keeper.guard.loans.backtest import BLOCK_S, FIXED_RULE, highest_trigger, random_loan, replay
 from keeper.guard.setup.options import settings_of
 from policies.data.sources import Opening, as_record, prices_in
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, exit_by_goals, figure
 
 LOANS = 100
 DATA = Path(os.environ.get("FLOWKEEPER_DATA", Path(__file__).parents[3] / "shared" / "data"))
@@ -30,10 +29,10 @@ DAYS = (
 )
 
 
-def crash_days() -> list[bool]:
+def main() -> None:
     """Replay the days as `keeper guard backtest` does, also for loans that open from 1.05."""
     files = [DATA / day for day in DAYS if (DATA / day).exists()]
-    goals = [at_least("guard_crash_days", len(files), "days", len(DAYS))]
+    at_least("guard_crash_days", len(files), "days", len(DAYS))
     settings, baseline = settings_of(None, None, None), settings_of(None, "auto", None)
     openings = {"": (highest_trigger(settings, BLOCK_S) + MARGIN_PPM) / PPM, "_from_1_05": 1.05}
     totals: Counter[str] = Counter()
@@ -53,16 +52,11 @@ def crash_days() -> list[bool]:
                 totals[f"{name}savable_lost{suffix}"] += outcome.lost_though_savable - late
     for name, count in totals.items():
         if name.startswith("savable_lost") and "late" not in name:
-            goals.append(at_most(f"guard_{name}", count, "loans", 0))
+            at_most(f"guard_{name}", count, "loans", 0)
         else:
             figure(f"guard_{name}", count, "loans")
-    return goals
-
-
-def main() -> int:
-    """Print the figures; return 1 if a goal is missed."""
-    return int(not all(crash_days()))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
+    exit_by_goals()

@@ -1,12 +1,8 @@
 """Count the billed calls of a whole idle keeper with orders, including its searches for loans."""
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import io
-import sys
 
 import trio
 import typer
@@ -17,14 +13,14 @@ from keeper.guard.setup.watch import SEARCH_S
 from tests.support.faults.lives.market import AAVE, MORPHO, REMOTE, BorrowersMarket
 from tests.support.faults.runner import built
 from tests.support.faults.stories.owner_commands import invoke
-from tests.support.figures import at_most, figure
+from tests.support.figures import at_most, exit_by_goals, figure
 
 GOALS = {"base": 20_000, "arbitrum": 3_500}
 WINDOW_S = 3_600
 """It has one search, and one round of the guard's hourly work."""
 
 
-async def main() -> bool:
+async def main() -> None:
     """Measure an owner with a loan at Aave, a repaid one at Morpho, and funds on Arbitrum."""
     async with built(market := BorrowersMarket()) as runner:
         world, command = runner.world, typer.main.get_command(app)
@@ -55,9 +51,10 @@ async def main() -> bool:
     assert calls, outcome.violations
     daily = {name: number * DAY_S // WINDOW_S for name, number in calls.items()}
     figure("search_calls_morpho_api", daily["morpho-api"], "a day")
-    met = [at_most(f"search_calls_{at}", daily[at], "a day", goal) for at, goal in GOALS.items()]
-    return all(met)
+    for name, goal in GOALS.items():
+        at_most(f"search_calls_{name}", daily[name], "a day", goal)
 
 
 if __name__ == "__main__":
-    sys.exit(0 if trio.run(main) else 1)
+    trio.run(main)
+    exit_by_goals()

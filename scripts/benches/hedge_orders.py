@@ -26,7 +26,7 @@ from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.hyperliquid import now
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, exit_by_goals, figure
 from tests.support.guard.owner_lives import GRACE_S, Life, Verdict
 from tests.support.guard.pairs import SHORT, PairEnv
 
@@ -72,8 +72,8 @@ async def closing(seed: int) -> tuple[float, bool, bool]:
     return float(cost) * USD / limit.amount, not env.margin.groups(), is_matched and says_why
 
 
-def main() -> int:
-    """Print the figures; return 1 if a goal is missed."""
+def main() -> None:
+    """Print the figures."""
     sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     parser = argparse.ArgumentParser(description="Run seeded lives of a hedger.")
@@ -100,19 +100,15 @@ def main() -> int:
     figure("hedge_closings_finished", sum(ended for _, ended, _ in closings), "closings")
     unexplained = sum(not (ended or stopped) for _, ended, stopped in closings)
     highest = 100 * max((cost for cost, _, _ in closings), default=0)
-    goals = [
-        at_most("hedge_closing_highest_cost_of_limit", highest, "%", 100),
-        at_most("hedge_closings_unmatched_or_unexplained", unexplained, "closings", 0),
-        at_least("hedge_orders", sum(one.orders for one in verdicts), "orders", 1),
-        at_most("hedge_orders_uncalled", sum(len(one.uncalled) for one in verdicts), "orders", 0),
-        at_most("hedge_silent_deltas", sum(len(life.silent) for life in verdicts), "deltas", 0),
-        at_most("hedge_hidden_emergencies", sum(len(life.hidden) for life in verdicts), "", 0),
-        at_most(
-            "hedge_advice_failed", sum(len(life.advice_failed) for life in verdicts), "alerts", 0
-        ),
-    ]
-    return int(not all(goals))
+    at_most("hedge_closing_highest_cost_of_limit", highest, "%", 100)
+    at_most("hedge_closings_unmatched_or_unexplained", unexplained, "closings", 0)
+    at_least("hedge_orders", sum(one.orders for one in verdicts), "orders", 1)
+    at_most("hedge_orders_uncalled", sum(len(one.uncalled) for one in verdicts), "orders", 0)
+    at_most("hedge_silent_deltas", sum(len(life.silent) for life in verdicts), "deltas", 0)
+    at_most("hedge_hidden_emergencies", sum(len(life.hidden) for life in verdicts), "", 0)
+    at_most("hedge_advice_failed", sum(len(life.advice_failed) for life in verdicts), "alerts", 0)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
+    exit_by_goals()

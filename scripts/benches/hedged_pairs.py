@@ -28,7 +28,7 @@ from keeper.guard.margin.model_pair import (
     PairTerms,
 )
 from keeper.guard.margin.model_venue import SPREAD, TICK_S, Floats, ModelVenue, PricePath
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, exit_by_goals, figure
 
 DATA = Path(__file__).resolve().parents[3] / "shared" / "data"
 MONTHS = "coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"
@@ -191,40 +191,38 @@ def show(name: str, rows: Sequence[Trial]) -> None:
     figure(f"pairs_{name}_prompt_owner_loss", round(mean(rows, "prompt")), "USD")
 
 
-def survival(name: str, rows: Sequence[Trial]) -> list[bool]:
+def survival(name: str, rows: Sequence[Trial]) -> None:
     """Print how many guarded pairs were liquidated, and the size that the others kept."""
     alive = [row for row in rows if not row.guard.liquidated]
     answered = [row for row in rows if not row.has_outage]
     figure(f"{name}_liquidated_without_outage", 100 * mean(answered, "guard", "liquidated"), "%")
-    return [
-        at_most(f"{name}_liquidated", 100 * mean(rows, "guard", "liquidated"), "%", 0.5),
-        at_least(f"{name}_size_kept", 100 * mean(alive, "guard", "size_kept"), "%", 40),
-    ]
+    at_most(f"{name}_liquidated", 100 * mean(rows, "guard", "liquidated"), "%", 0.5)
+    at_least(f"{name}_size_kept", 100 * mean(alive, "guard", "size_kept"), "%", 40)
 
 
-def main() -> int:
-    """Print the figures; return 1 if a goal is missed."""
+def main() -> None:
+    """Print the figures."""
     if not (DATA / MONTHS).exists():
-        return int(not figure("pairs_data", 0, "files", f"{MONTHS} in ../shared/data", ok=False))
+        figure("pairs_data", 0, "files", f"{MONTHS} in ../shared/data", ok=False)
+        return
     tuning, all_terms = "--tuning" in sys.argv, [replace(TERMS, leverage=n) for n in LEVERAGES]
     crashes = dict(zip(LEVERAGES, trials(crash_days(tuning=tuning), all_terms), strict=True))
     weeks = dict(zip(LEVERAGES, trials(ordinary_weeks(tuning=tuning), all_terms), strict=True))
-    goals = []
     for leverage in LEVERAGES:
         show(f"crash_{leverage}x", crashes[leverage])
         show(f"ordinary_{leverage}x", weeks[leverage])
-        goals += survival(f"pairs_{leverage}x", crashes[leverage])
+        survival(f"pairs_{leverage}x", crashes[leverage])
     survivors = [row for row in crashes[5] if not row.unguarded.liquidated]
     reduced = 100 * mean(survivors, "guard", "reduced")
-    goals.append(at_most("pairs_crash_5x_reduced_needlessly", reduced, "%", 25))
+    at_most("pairs_crash_5x_reduced_needlessly", reduced, "%", 25)
     variants = trials(crash_days(tuning=tuning, paths=1), list(VARIANTS.values()))
     for name, rows in zip(VARIANTS, variants, strict=True):
         show(name, rows)
-        goals += survival(f"pairs_{name}", rows)
+        survival(f"pairs_{name}", rows)
     for name, refusing in (("october", False), ("october_refusing", True)):
         show(name, *trials(tenth_of_october(refusing=refusing), [TERMS]))
-    return int(not all(goals))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
+    exit_by_goals()

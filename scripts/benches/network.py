@@ -7,34 +7,21 @@ writes to its peers' TCP streams, with encryption and framing. The part `light` 
 processes.
 """
 
-import argparse
-import json
-import subprocess
-import sys
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 from statistics import fmean
-from typing import Any
 
 import trio
 
-from keeper.cli.devnet.lifetime import CACHE
-from keeper.devnet.launch import run_cluster
+from keeper.devnet import launch
 from keeper.devnet.scenarios import liquidation
 from scripts.benches._crowd import Crowd
 from tests.support import loop_holds
-from tests.support.figures import at_most, figure
+from tests.support.clusters import devnet
+from tests.support.figures import at_most, figure, result_of_module, run_parts
 from tests.support.resource_usage import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
-from tests.support.shared_data import ROOT
 
 DAY_S, MONTH_S = 86_400, 30 * 86_400
-
-
-def _measure(job: str, members: int) -> dict[str, Any]:
-    command = [sys.executable, "-m", "scripts.benches._whole_members", job, str(members)]
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True)
-    return dict(json.loads(done.stdout))
 
 
 def holds() -> None:
@@ -51,7 +38,8 @@ def sizes() -> None:
     """Print the figures of the installation page."""
     for members in (4, 16):
         for job in ("idle", "busy"):
-            seen, name = _measure(job, members), f"network.{job}.{members}"
+            seen = result_of_module("scripts.benches._whole_members", job, members)
+            name = f"network.{job}.{members}"
             figure(f"{name}.traffic", seen["bytes"] * MONTH_S / 1e9, "GB a month")
             figure(f"{name}.writes", seen["disk_bytes"] * DAY_S / 1e9, "GB a day")
             figure(f"{name}.cpu", seen["cpu_ms"] / 10, "% of a core")
@@ -61,7 +49,7 @@ def sizes() -> None:
 async def _real_members() -> tuple[float, float, float]:
     """Return an idle member's CPU time in recoveries a second, its views a second, and its MB."""
     with tempfile.TemporaryDirectory() as folder:
-        running = run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=progress)
+        running = devnet(Path(folder), 4, announce=progress, tick_ms=launch.TICK_MS)
         async with running as cluster:
             await liquidation.run(cluster, liquidation.Options(shock_ppm=0, kill=False), progress)
             pids = [keeper.process.pid for keeper in cluster.keepers if keeper.process]
@@ -88,10 +76,5 @@ def light() -> None:
     at_most("network.light.memory", memory_mb, "MB", 150)
 
 
-PARTS: dict[str, Callable[[], None]] = {it.__name__: it for it in (holds, sizes, light)}
-
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--part", action="append", choices=PARTS)
-    for part in parser.parse_args().part or PARTS:
-        PARTS[part]()
+    run_parts(__doc__, {"holds": holds, "sizes": sizes, "light": light})

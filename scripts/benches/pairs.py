@@ -9,13 +9,11 @@ Each violation is printed on standard error.
 
 import argparse
 import gc
-import json
-import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure, result_of_module
 from tests.support.pairs.checker import (
     AFFORDABLE_ACTIONS,
     AFFORDABLE_SHARE,
@@ -84,8 +82,7 @@ def removed_guards() -> None:
 
 def whole_members() -> None:
     """Print at how many timings both or neither of a loan and an order get the same dollars."""
-    command = [sys.executable, "-m", "scripts.benches._pairs_members"]
-    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    seen = result_of_module("scripts.benches._pairs_members")
     rows = seen["traders"]
     at_least("members.timings", len({row["tick"] for row in rows}), "ticks", seen["ticks"])
     for row in rows:

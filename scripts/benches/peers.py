@@ -4,10 +4,9 @@ signing   frost-secp256k1-tr (Rust)   commitments, shares and aggregation; see `
 gossip    go-libp2p                   messages of 1 kB among processes; see `_gossip_peer.py`
 routes    Clarabel                    the best sale of one token over 4,000 pools of 120 tokens
 
-`--only NAME` selects one. The first needs Rust's `cargo`, and the second needs Go.
+`--part NAME` selects one. The first needs Rust's `cargo`, and the second needs Go.
 """
 
-import argparse
 import sys
 import time
 import timeit
@@ -20,7 +19,7 @@ from keeper.route.pools import ConstantProduct, Problem
 from keeper.route.solve import solve
 from scripts.benches._gossip_peer import gossip
 from scripts.benches._signing_peer import signing
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure, run_parts
 from tests.support.peers.built_peer import MissingTool
 
 POOLS, TOKENS = 4_000, 120
@@ -51,11 +50,7 @@ def routes() -> None:
 
 
 if __name__ == "__main__":
-    parts = {"signing": signing, "gossip": gossip, "routes": routes}
-    parser = argparse.ArgumentParser(description="Compare three components with their peers.")
-    parser.add_argument("--only", action="append", choices=parts)
     try:
-        for part in parser.parse_args().only or parts:
-            parts[part]()
+        run_parts(__doc__, {"signing": signing, "gossip": gossip, "routes": routes})
     except MissingTool as error:
         sys.exit(f"error: this benchmark {error}")

@@ -9,10 +9,10 @@ cost $0.02 on a rollup and $0.50 on Ethereum.
 `--part times` runs a devnet on virtual time, with one member and 20 s for an attestation.
 """
 
-import argparse
 import subprocess
 import sys
 import tempfile
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import NamedTuple
@@ -29,7 +29,7 @@ from tests.support.bridges.chains import (
     BridgedChains,
     bridged_chains,
 )
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure, run_parts
 from tests.support.trader_chains import USD
 
 DIRECTIONS = {
@@ -120,17 +120,12 @@ def _costs(chains: BridgedChains) -> None:
     )
 
 
-def main() -> None:
-    """Print the figures."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--part", choices=("costs", "times"))
-    part = parser.parse_args().part
-    if part != "times":
-        with tempfile.TemporaryDirectory() as name, bridged_chains(Path(name)) as chains:
-            _costs(chains)
-    if part != "costs":
-        subprocess.run([sys.executable, "-m", "scripts.benches._route_times"], check=True)
+def costs() -> None:
+    """Print the figures of the routes."""
+    with tempfile.TemporaryDirectory() as name, bridged_chains(Path(name)) as chains:
+        _costs(chains)
 
 
 if __name__ == "__main__":
-    main()
+    times = partial(subprocess.check_call, [sys.executable, "-m", "scripts.benches._route_times"])
+    run_parts(__doc__, {"costs": costs, "times": times})

@@ -4,19 +4,17 @@
 """
 
 import argparse
-import json
-import subprocess
-import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from statistics import mean, median
-from typing import Any
 
 from keeper.common.units import PPM
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
 from keeper.snapshot.quotes.pricing import UNCHANGED_AGE_S
 from scripts.benches._trader_crashes import LIQUIDATION_S, REPORT_S, CrashDay, StopDay
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, figure, result_of_module
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.resource_usage import progress
 from tests.support.shared_data import ROOT
@@ -32,7 +30,7 @@ AFTER_FINAL_S = 60
 
 def fills() -> None:
     """Print how soon orders and stops are filled while whole members read exchanges."""
-    seen = _played("_trader_fills", "exchanges")
+    seen = result_of_module("scripts.benches._trader_fills", "exchanges")
     at_most("an order's block to its fill's, the median", median(seen["fill_s"]), "s", 4)
     figure("an order's block to its fill's, the slowest", max(seen["fill_s"]), "s")
     at_most("the same with one member down, the slowest", max(seen["one_down_s"]), "s", 10)
@@ -44,7 +42,10 @@ def fills() -> None:
 
 def fills_without_exchanges() -> None:
     """Print the same orders' times and costs without exchanges, against contract version 6."""
-    old, new = (_played("_trader_fills", version) for version in (6, CURRENT_VERSION))
+    old, new = (
+        result_of_module("scripts.benches._trader_fills", version)
+        for version in (6, CURRENT_VERSION)
+    )
     for name, key, unit, allowed in (
         ("an order's block to its fill's on a quiet feed", "quiet_s", "s", 0),
         ("the same with a round every 20 s", "busy_s", "s", 0),
@@ -56,7 +57,7 @@ def fills_without_exchanges() -> None:
 
 def waits(members: int) -> None:
     """Print the slowest waits of the public client against members without exchanges."""
-    seen = _played("_trader_waits", members)
+    seen = result_of_module("scripts.benches._trader_waits", members)
     at_most("credit on final collateral", seen["credit_s"], "s", 15)
     at_most("order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 95)
     at_most("first deposit to fill, with an allowance", seen["first_fill_s"], "s", 140)
@@ -73,7 +74,7 @@ def waits(members: int) -> None:
 def frozen() -> None:
     """Print what a hedged owner gains by closing at a feed that is frozen 10 % off."""
     for fall, rounds in (("sudden", 1), ("slow", 10)):
-        seen = _played("_trader_frozen", rounds)
+        seen = result_of_module("scripts.benches._trader_frozen", rounds)
         name = f"{fall} fall to the market's stop"
         at_most(name, seen["stop_s"], "s", UNCHANGED_AGE_S)
         figure(f"{fall} fall: the frozen feed's error on the long", seen["error_usd"], "USD")
@@ -82,7 +83,7 @@ def frozen() -> None:
 
 def crowd(triggers: int) -> None:
     """Print how whole members serve a crowd's triggers."""
-    seen = _played("_trader_stops", triggers)
+    seen = result_of_module("scripts.benches._trader_stops", triggers)
     at_least("triggers that a member watches", seen["watched"], "triggers", triggers)
     for case in ("offline", "restart", "reorg", "spike"):
         filled, reached, seconds = seen[case]
@@ -121,11 +122,6 @@ def kept(day: str) -> None:
         figure(f"{name}, liquidated", sum(row.is_liquidated for row in group), "accounts")
         figure(f"{name}, keep on average", mean(row.last_equity for row in group), "USD")
         figure(f"{name}, keep at least", min(row.last_equity for row in group), "USD")
-
-
-def _played(module: str, argument: int | str) -> Any:
-    command = [sys.executable, "-m", f"scripts.benches.{module}", str(argument)]
-    return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
 
 def _crash_days(day: str) -> list[Path]:
@@ -171,21 +167,17 @@ def main() -> None:
     )
     parser.add_argument("--triggers", type=int, default=10_000, help="for the part `crowd`")
     arguments = parser.parse_args()
-    chosen = (STOPS if name == "stops" else [name] for name in arguments.part or PARTS)
-    for part in dict.fromkeys(part for parts in chosen for part in parts):
-        if part == "fills":
-            fills()
-            fills_without_exchanges()
-        elif part == "waits":
-            waits(arguments.members)
-        elif part == "frozen":
-            frozen()
-        elif part == "crowd":
-            crowd(arguments.triggers)
-        elif part == "kept":
-            kept(arguments.day)
-        else:
-            crashes(arguments.phases, arguments.day)
+    parts: dict[str, list[Callable[[], None]]] = {
+        "fills": [fills, fills_without_exchanges],
+        "waits": [partial(waits, arguments.members)],
+        "crowd": [partial(crowd, arguments.triggers)],
+        "frozen": [frozen],
+        "kept": [partial(kept, arguments.day)],
+        "crashes": [partial(crashes, arguments.phases, arguments.day)],
+    }
+    parts["stops"] = [step for name in STOPS for step in parts[name]]
+    for step in dict.fromkeys(step for name in arguments.part or PARTS for step in parts[name]):
+        step()
 
 
 if __name__ == "__main__":

@@ -1,21 +1,12 @@
 """Run seeded lives of a trader against a whole member. See docs/development/faults.md."""
 
-# ruff: noqa: E402
-import os
-import sys
-
-if os.environ.get("PYTHONHASHSEED") != "0":  # a replay needs the same order of sets
-    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
 
 import argparse
 from functools import partial
 
 from scripts.benches._resumable_lives import outcomes_of, parser_of
-from tests.support.figures import at_least, at_most, figure
+from tests.support.figures import at_least, at_most, exit_by_goals, figure
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
 from tests.support.trader_lives.life import Life, Start
 from tests.support.trader_lives.owner import Owner
@@ -46,8 +37,8 @@ def live(options: argparse.Namespace, outcome: LifeOutcome) -> None:
     run_in_world(start.setting, story)
 
 
-def main() -> bool:
-    """Print the figures, and return whether all meet their goals."""
+def main() -> None:
+    """Print the figures."""
     options = parse()
     lives = outcomes_of("trader_lives", options, LifeOutcome, partial(live, options))
     figure("trader_lives_run", len(lives), "lives")
@@ -57,13 +48,11 @@ def main() -> bool:
     figure("trader_lives_offers", sum(life.offers for life in lives), "amounts sent back")
     figure("trader_lives_fees", sum(life.fees for life in lives), "fees compared")
     error = max(life.health_error for life in lives)
-    goals = (
-        at_least("trader_lives_healths", sum(life.healths for life in lives), "comparisons", 1),
-        at_most("trader_lives_health_error", 100 * error, "%", 100 * HEALTH_TOLERANCE),
-        at_most("trader_lives_violations", sum(bool(one.violations) for one in lives), "lives", 0),
-    )
-    return all(goals)
+    at_least("trader_lives_healths", sum(life.healths for life in lives), "comparisons", 1)
+    at_most("trader_lives_health_error", 100 * error, "%", 100 * HEALTH_TOLERANCE)
+    at_most("trader_lives_violations", sum(bool(one.violations) for one in lives), "lives", 0)
 
 
 if __name__ == "__main__":
-    sys.exit(0 if main() else 1)
+    main()
+    exit_by_goals()

@@ -1,24 +1,16 @@
 """A whole keeper delivers orders before they are final, and a reorg removes one of them."""
 
-import subprocess
-import sys
-
 import pytest
 
 from tests.support.anvil import pinned_anvil
-from tests.support.shared_data import ROOT
+from tests.support.figures import run_module
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
 
 def play(*arguments):
     pinned_anvil()
-    program = sys.executable, "-m", "tests.support.virtual_devnet.early_fills"
-    done = subprocess.run(
-        [*program, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=900, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    return run_module("tests.support.virtual_devnet.early_fills", *arguments, timeout_s=900)
 
 
 @pytest.mark.parametrize("finality_s", ["60", pytest.param("960", marks=pytest.mark.long)])

@@ -1,7 +1,5 @@
 """A network runs on real geth."""
 
-import subprocess
-import sys
 from unittest.mock import AsyncMock
 
 import pytest
@@ -13,8 +11,9 @@ from keeper.devnet.nodes.geth import ensure_geth
 from keeper.devnet.nodes.geth_chain import run_geth
 from tests.integration.test_devnet_scenarios import VIRTUAL, check_liquidations, left_behind, up
 from tests.support.anvil import CACHE
+from tests.support.figures import run_module
 from tests.support.geth import ON_GETH, require_geth
-from tests.support.shared_data import ROOT, shared_path
+from tests.support.shared_data import shared_path
 
 pytestmark = pytest.mark.libp2p
 LIMIT_S = 3_600
@@ -65,17 +64,9 @@ def test_a_scenario_runs_on_geth_without_the_final_state(tmp_path, scenario):
 
 @pytest.mark.long
 def test_an_order_is_filled_once_through_a_reorg_a_tenfold_fee_and_a_restart(tmp_path):
-    program = sys.executable, "-m", f"{VIRTUAL}.geth_trade", tmp_path
-    done = subprocess.run(
-        program, cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    run_module(f"{VIRTUAL}.geth_trade", tmp_path, timeout_s=LIMIT_S)
 
 
 @pytest.mark.long
 def test_the_first_day_on_the_three_testnets(tmp_path):
-    program = sys.executable, "-m", "tests.support.testnets", tmp_path
-    done = subprocess.run(
-        program, cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    run_module("tests.support.testnets", tmp_path, timeout_s=LIMIT_S)

@@ -1,13 +1,11 @@
 """Four whole members recover from lost vote logs and from reverted final blocks."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support.anvil import pinned_anvil
-from tests.support.shared_data import ROOT
+from tests.support.figures import run_module
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
@@ -29,8 +27,4 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 )
 def test_the_members_handle_an_incident(incident: str, tmp_path: Path) -> None:
     pinned_anvil()
-    command = [sys.executable, "-m", "tests.support.virtual_devnet.incidents", incident, tmp_path]
-    done = subprocess.run(
-        command, cwd=ROOT, capture_output=True, text=True, timeout=600, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    run_module("tests.support.virtual_devnet.incidents", incident, tmp_path, timeout_s=600)

@@ -1,13 +1,10 @@
 """A whole member and a command work on nodes that keep 128 states."""
 
-import subprocess
-import sys
-
 import pytest
 
 from keeper.transactions.sessions.session import open_session
 from tests.support.anvil import chain_of, pinned_anvil
-from tests.support.shared_data import ROOT
+from tests.support.figures import run_module
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
@@ -15,16 +12,7 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 @pytest.mark.parametrize("finality_s", ["140", pytest.param("960", marks=pytest.mark.long)])
 def test_a_transfer_arrives_and_a_theft_from_a_vault_is_found(finality_s, tmp_path):
     pinned_anvil()
-    program = sys.executable, "-m", "tests.support.virtual_devnet.routing"
-    done = subprocess.run(
-        [*program, finality_s, tmp_path],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=900,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    run_module("tests.support.virtual_devnet.routing", finality_s, tmp_path, timeout_s=900)
 
 
 async def test_a_command_reads_the_head_once_its_pinned_block_is_pruned():

@@ -1,23 +1,15 @@
 """A network of four members recovers from each incident by the commands of the manual."""
 
-import subprocess
-import sys
-
 import pytest
 
-from tests.support.shared_data import ROOT
+from tests.support.figures import run_module
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
 
 def play(program, folder, *incidents):
-    command = [sys.executable, "-m", program, folder, *incidents]
-    result = subprocess.run(
-        command, cwd=ROOT, timeout=1800, stdout=subprocess.PIPE, text=True, check=False
-    )
-    print(result.stdout)
-    assert result.returncode == 0
-    assert "commands not run: []" in result.stdout
+    print(output := run_module(program, folder, *incidents, timeout_s=1800))
+    assert "commands not run: []" in output
 
 
 def test_every_command_of_the_page_does_its_job(tmp_path, anvil_binary):

@@ -1,12 +1,10 @@
 """Whole keepers join, are restored and repair their index, on endpoints without old logs."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
-from tests.support.shared_data import ROOT
+from tests.support.figures import run_module
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 
@@ -15,8 +13,8 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
     ("events", "views"), [(20_000, 300), pytest.param(1_000_000, 20_000, marks=pytest.mark.long)]
 )
 def test_keepers_recover_on_an_aged_network(anvil_binary, tmp_path, record_property, events, views):
-    command = [sys.executable, "-m", "tests.support.virtual_devnet.recovery", str(tmp_path)]
-    output = subprocess.check_output([*command, str(events), str(views)], cwd=ROOT, timeout=900)
+    module = "tests.support.virtual_devnet.recovery"
+    output = run_module(module, tmp_path, events, views, timeout_s=900)
     results = json.loads(output.splitlines()[-1])
     record_property("seconds", results["seconds"])
     assert max(results["seconds"]) < 30, "in virtual time"

@@ -32,7 +32,7 @@ from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import Final, Record, StoreLog
 from p2p.types import Certificate, Kind
 from p2p.wire import digest_of
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 
 ACCOUNTS = 1_000
 
@@ -80,9 +80,7 @@ async def aged_cluster(folder: Path, events: int) -> AsyncIterator[Cluster]:
         patch.multiple(launch, deploy=deploy_long_ago, make_home=old_home),
         patch("keeper.devnet.nodes.clients.run_anvil", old_anvil),
     ):
-        async with launch.run_cluster(
-            folder, CACHE, keepers=4, chains=2, announce=lambda _: None, accounts=30
-        ) as cluster:
+        async with devnet(folder, 4, accounts=30, tick_ms=launch.TICK_MS) as cluster:
             yield cluster
 
 

@@ -11,16 +11,16 @@ import trio
 
 from keeper.chain.rpc import Rpc
 from keeper.contracts.records.vault import BALANCE_TOPIC
-from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
 from keeper.devnet.feeds import FIRST_PRICES, publishing_prices
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.devnet.launch import PASSWORD, bootstrap_multiaddr, fund, make_home, stop_keepers
+from keeper.devnet.launch import PASSWORD, stop_keepers
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.node import backup
 from keeper.web.client import get_json
 from tests.support.aged_network import add_views, aged_cluster
+from tests.support.clusters import add_keeper, start_all
 
 TIMEOUT_S = 60
 
@@ -103,12 +103,8 @@ class Stories:
 
     async def join(self) -> tuple[float, KeeperProcess]:
         """Start a keeper with a new home, and wait until it is ready. It stays running."""
-        cluster = self.cluster
-        keeper = KeeperProcess(4, cluster.folder / "newcomer", free_port(), free_port())
-        keeper.guard = cluster.guard
-        make_home(cluster, keeper, (bootstrap_multiaddr(cluster.keepers[0]),))
-        cluster.keepers.append(keeper)
-        await fund(cluster, [keeper])
+        keeper = await add_keeper(self.cluster, "newcomer", is_bonded=False)
+        self.cluster.keepers.append(keeper)
         await keeper.start()
         return await _until_ready(keeper), keeper
 
@@ -180,8 +176,7 @@ async def aged_network(folder: Path, events: int, views: int) -> AsyncIterator[S
         if views:
             await stop_keepers(cluster)
             await trio.to_thread.run_sync(add_views, cluster, views)
-            for keeper in cluster.keepers:
-                await keeper.start()
+            await start_all(cluster.keepers)
             for keeper in cluster.keepers:
                 await _until_ready(keeper)
         endpoints = []

@@ -17,16 +17,16 @@ from typing import Any
 
 import trio
 
-from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.flaky_rpc.provider import serve
-from keeper.devnet.launch import PASSWORD, bootstrap_multiaddr, run_cluster
+from keeper.devnet.launch import PASSWORD, bootstrap_multiaddr
 from keeper.devnet.playground import deposit_calls
 from keeper.devnet.scenarios.liquidation import cut_passed, until
 from keeper.network.deploy.contract_calls import transaction
 from keeper.web.client import get_json, request
+from tests.support.clusters import devnet, kill_all
 from tests.support.manual import examples_of
 
 WAIT_S = 120
@@ -206,10 +206,7 @@ class Incidents:
 
     async def first_member_away(self) -> None:
         """All members are killed, and all but the bootstrap peer return."""
-        for member in self.members:
-            member.kill()
-        for member in self.members:
-            await member.stop()
+        await kill_all(self.members)
         await self.follow("Members were stopped", self.members[1:])
         await self.until_sealing(self.members[1:])
         await self.members[0].start()
@@ -268,7 +265,7 @@ async def main() -> None:
     """Play the incidents on one network, and print the duration of each."""
     folder, *names = sys.argv[1:]
     os.environ["KEEPER_PASSWORD"] = PASSWORD
-    running = run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=print, tick_ms=1000)
+    running = devnet(Path(folder), 4, announce=print)
     async with running as cluster:
         incidents = Incidents(cluster)
         await incidents.hand_over()

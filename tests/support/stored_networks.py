@@ -36,6 +36,7 @@ from keeper.settings import network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.conservation import clearing_sums, violations
 from tests.support.anvil import pinned_anvil
+from tests.support.clusters import start_all
 
 PATIENCE_S = 180
 SEALED_VIEWS = 5
@@ -173,8 +174,7 @@ async def _play(
     before, last, prices = await read(), facts["last_view"], dict(facts["prices"])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_publish, spec, chains, prices)
-        for member in members:
-            await member.start()
+        await start_all(members)
         for member in restored:
             nursery.start_soon(_resume, member, last)
         await _seal_on(members, last)

@@ -22,6 +22,7 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.network.deploy.contract_calls import transaction
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
 from p2p.frost.keys import KeyShare
+from tests.support.clusters import start_all
 from tests.support.committee_lives.previous_release import previous_command, previous_nodes
 from tests.support.faults import clock
 from tests.support.virtual_devnet.keepers import running_home
@@ -92,8 +93,7 @@ class CommitteeNetwork(WindDownNetwork):
 
     async def start(self, *keepers: KeeperProcess) -> None:
         """Start keepers."""
-        for keeper in keepers:
-            await keeper.start()
+        await start_all(keepers)
 
     async def stop(self, *keepers: KeeperProcess) -> None:
         """Stop keepers as SIGTERM does. The end of a pause does not start them."""

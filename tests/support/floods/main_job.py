@@ -7,13 +7,13 @@ from typing import Any
 
 import trio
 
+from keeper.devnet import launch
 from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import publishing_prices
-from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, Trader, TraderActions, make_traders
 from keeper.transactions.calls import BatchCall
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 from tests.support.floods.accounts import PRICE_E8, SAFE_PPM, Accounts
 from tests.support.floods.outsider import FIRST_EMPTY, FIRST_FUNDED, ChainFlood, dust_closes
 from tests.support.floods.peers import replay_gossip
@@ -32,7 +32,7 @@ async def flooded_report() -> dict[str, Any]:
     """Return the scenario's report."""
     options = liquidation.Options()
     with tempfile.TemporaryDirectory() as folder:
-        running = run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=_silent)
+        running = devnet(Path(folder), 4, announce=_silent, tick_ms=launch.TICK_MS)
         async with running as cluster, publishing_prices(cluster) as (feeds, nursery):
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             accounts = Accounts(cluster)

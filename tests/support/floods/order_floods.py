@@ -19,6 +19,7 @@ from keeper.devnet.scenarios.liquidation import all_sealed, until
 from keeper.devnet.traders import GAS, USD, Trader, TraderActions
 from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.transactions.calls import BatchCall
+from tests.support.clusters import start_all
 from tests.support.faults import clock
 from tests.support.floods.accounts import MARKET, PRICE_E8, Accounts
 from tests.support.floods.outsider import FIRST_FUNDED
@@ -66,8 +67,7 @@ class Orders:
         await trio.sleep(ORDER_DELAY_S + 8)
         await accounts.send_as_crowd(accounts.at_venue("fill", it.account, pool) for it in crowd)
         assert await accounts.size(dust[-1]), "the outsider has no positions"
-        for member in self.cluster.keepers:
-            await member.start()
+        await start_all(self.cluster.keepers)
         await self.cluster.wait("a sealed view", all_sealed, 120)
         return dust, small
 

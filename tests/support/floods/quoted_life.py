@@ -8,8 +8,6 @@ from unittest.mock import patch
 
 import trio
 
-from keeper.devnet import launch
-from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds
 from keeper.network.epoch.final_state import FinalState
@@ -17,6 +15,7 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.decision_fields import QuoteFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.quotes.rule import QUOTE_KIND
+from tests.support.clusters import add_keeper, kill_all, start_all
 from tests.support.floods.accounts import MARKET
 from tests.support.floods.order_floods import Orders
 
@@ -50,23 +49,13 @@ class QuotedLife:
             await trio.sleep(EVERY_S * self._draw.random())
 
     async def _restart(self, members: list[KeeperProcess], after_s: float) -> None:
-        for member in members:
-            member.kill()
-        for member in members:
-            await member.stop()
+        await kill_all(members)
         await trio.sleep(after_s)
-        for member in members:
-            await member.start()
+        await start_all(members)
         await trio.sleep(20)
 
     async def _seat_newcomer(self) -> None:
-        cluster = self._cluster
-        home = cluster.folder / "newcomer"
-        keeper = KeeperProcess(len(cluster.keepers), home, free_port(), free_port())
-        launch.make_home(cluster, keeper, (launch.bootstrap_multiaddr(cluster.keepers[0]),))
-        await launch.fund(cluster, [keeper])
-        await launch.join(cluster, [keeper])
-        launch.admit(cluster, keeper)
+        keeper = await add_keeper(cluster := self._cluster, "newcomer")
         await keeper.start()
         cluster.keepers.append(keeper)
         with trio.move_on_after(600):

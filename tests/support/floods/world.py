@@ -9,14 +9,13 @@ from unittest.mock import patch
 
 import trio
 
-from keeper.devnet import launch
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.devnet.sizing import DevnetSize
 from keeper.settings.parameters import Parameters
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 BLOCK_S, ROUND_S = 2, 4
@@ -48,12 +47,9 @@ def run_in_world[Result](
     """Return the result of a story on a new network. `clock.install` must have been called."""
 
     async def main(folder: Path) -> Result:
-        running = launch.run_cluster(
+        running = devnet(
             folder,
-            CACHE,
-            keepers=terms.members,
-            chains=2,
-            announce=lambda _: None,
+            terms.members,
             accounts=30,
             tick_ms=terms.tick_ms,
             finality_s=terms.finality_s,

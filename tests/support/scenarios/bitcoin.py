@@ -29,10 +29,8 @@ from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import free_port
-from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.launch import admit, bootstrap_multiaddr, fund, join, make_home
 from keeper.devnet.nodes.litecoind import FIRST_PRICE, LEDGER, UNITS_PER_COIN
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
@@ -48,6 +46,7 @@ from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chai
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_address
 from keeper.network.deploy.contract_calls import transaction
+from tests.support.clusters import add_keeper
 
 Announce = Callable[[str], None]
 
@@ -185,18 +184,7 @@ class _Scenario:
 
     async def _add_keeper(self) -> None:
         """Start another keeper, as `keeper network join` does, for the next committee."""
-        cluster = self.cluster
-        keeper = KeeperProcess(
-            len(cluster.keepers),
-            cluster.folder / "keeper-more",
-            free_port(),
-            free_port(),
-            guard=cluster.guard,  # stops the process when the devnet exits
-        )
-        make_home(cluster, keeper, (bootstrap_multiaddr(cluster.keepers[0]),))
-        await fund(cluster, [keeper])
-        await join(cluster, [keeper])
-        admit(cluster, keeper)
+        keeper = await add_keeper(cluster := self.cluster, "keeper-more")
         await keeper.start()
         cluster.keepers.append(keeper)
 

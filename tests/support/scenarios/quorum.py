@@ -17,6 +17,7 @@ from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, tak
 from keeper.devnet.scenarios.report import unhealthy
 from keeper.devnet.traders import HIGH_LEVERAGE_PPM, USD, TraderActions, make_trader
 from p2p.consensus.quorum import quorum
+from tests.support.clusters import start_all
 from tests.support.scenarios.events import read_all_events
 
 DEPOSIT, LEVERAGE_PPM, SHOCK_PPM = 5_000 * USD, max(HIGH_LEVERAGE_PPM), -120_000
@@ -58,8 +59,7 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
     during_outage = await read_all_events(cluster)
     prices = {symbol(name): price for name, price in feeds.prices.items()}
     announce("restarting the stopped keepers")
-    for keeper in down:
-        await keeper.start()
+    await start_all(down)
     top = max(value["sealed_view"] for value in after.values())
     recovered = await cluster.wait("new seals", _sealed_beyond(top), 90)
 

@@ -1,9 +1,6 @@
 """Play the first day in the folder that the argument names."""
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import sys
 from pathlib import Path

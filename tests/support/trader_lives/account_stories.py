@@ -7,10 +7,7 @@ rush       the fees lost by five orders in a row, each confirmed before the last
 frozen     the shown health against the member's, from a liquidation at a frozen feed to finality
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+from tests.support.faults.virtual_time import clock  # isort: skip
 
 import sys
 from collections.abc import Awaitable, Callable

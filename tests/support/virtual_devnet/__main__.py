@@ -1,9 +1,6 @@
 """Replace the clock, the chains' mining and the keepers' processes, and run the command."""
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 from unittest.mock import patch
 

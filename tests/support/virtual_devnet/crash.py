@@ -6,10 +6,7 @@ Finality takes 16 minutes. The traders hold longs at full leverage, and do nothi
 and the accounts are read from the chains.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+from tests.support.faults.virtual_time import clock  # isort: skip
 
 import sys
 from pathlib import Path
@@ -22,7 +19,7 @@ from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.devnet.cluster import Cluster, Strategy
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.launch import run_cluster, stop_keepers
+from keeper.devnet.launch import stop_keepers
 from keeper.devnet.results import read_chains
 from keeper.devnet.scenarios import liquidation, trader
 from keeper.devnet.scenarios.trader_accounts import MARKET, TrueAccounts
@@ -31,7 +28,7 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from keeper.devnet.traders import USD, Trader, TraderActions, venue_chain
 from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet, start_all
 from tests.support.figures import figure
 from tests.support.virtual_devnet.joiner import STATUS_POLL_S
 from tests.support.virtual_devnet.rig import scratch_folder, virtual_keepers
@@ -53,8 +50,7 @@ async def _stop_until(cluster: Cluster, deadline: float) -> None:
     """Let time pass without the cost of views."""
     await stop_keepers(cluster)
     await trio.sleep_until(deadline)
-    for keeper in cluster.keepers:
-        await keeper.start()
+    await start_all(cluster.keepers)
 
 
 async def _finalize(cluster: Cluster) -> None:
@@ -135,12 +131,9 @@ async def _report(cluster: Cluster, traders: list[Trader], price: int, start_s: 
 
 async def main(policy: str, bond_ether: int, real: tuple[int, ...], folder: Path) -> None:
     fall = [real[0] - (real[0] - price) * DEEPER_PPM // PPM for price in real]
-    async with run_cluster(
+    async with devnet(
         folder,
-        CACHE,
-        keepers=MEMBERS,
-        chains=2,
-        announce=lambda _: None,
+        MEMBERS,
         tick_ms=TICK_MS,
         accounts=TRADERS + SPARE_ACCOUNTS,
         finality_s=FINALITY_S,

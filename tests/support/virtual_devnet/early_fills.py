@@ -3,10 +3,7 @@
 python -m tests.support.virtual_devnet.early_fills FINALITY_S FOLDER [RIVALS]
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import sys
 from pathlib import Path
@@ -23,13 +20,13 @@ from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.devnet import launch, playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
-from keeper.devnet.launch import run_cluster
 from keeper.devnet.traders import USD
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.runners.filling import deliveries
 from keeper.node.income.ledger import IncomeLedger
 from keeper.web.client import get_json
 from policies.records.income import IncomeKind
+from tests.support.clusters import devnet
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.virtual_devnet.incidents import revert
 from tests.support.virtual_devnet.rig import virtual_keepers
@@ -133,16 +130,7 @@ async def main(finality_s: int, folder: Path, rivals: int) -> None:
         return made
 
     with patch.object(launch, "make_home", make_filler):
-        async with run_cluster(
-            folder,
-            Path.home() / ".cache" / "flowkeeper",
-            keepers=rivals or 1,
-            chains=2,
-            tick_ms=1_000,
-            announce=lambda _: None,
-            playground=True,
-            finality_s=finality_s,
-        ) as cluster:
+        async with devnet(folder, rivals or 1, playground=True, finality_s=finality_s) as cluster:
             if rivals:
                 print(await race(cluster, 2 * rivals + 1))
             else:

@@ -3,10 +3,7 @@
 The argument is a folder.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import itertools
 import sys
@@ -25,7 +22,6 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.gas_faucet import FAUCET_KEYS
-from keeper.devnet.launch import run_cluster
 from keeper.devnet.nodes import geth
 from keeper.devnet.nodes.clients import ChainClient
 from keeper.devnet.nodes.geth_chain import GethChain
@@ -35,7 +31,7 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.fees import FeeOffer
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 from tests.support.geth import FINALITY_S
 from tests.support.virtual_devnet.rig import virtual_keepers
 
@@ -120,11 +116,9 @@ def _is_ready(status: dict[str, Any]) -> bool:
 
 
 async def main(folder: Path) -> None:
-    running = run_cluster(
+    running = devnet(
         folder,
-        CACHE,
-        keepers=4,
-        chains=2,
+        4,
         tick_ms=4_000,
         announce=print,
         accounts=1 + SPARE_ACCOUNTS,

@@ -3,10 +3,7 @@
 python -m tests.support.virtual_devnet.incidents NAME FOLDER
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import json
 import shutil
@@ -25,7 +22,7 @@ from keeper.common.units import symbol
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import first_prices, publishing_prices
-from keeper.devnet.launch import PASSWORD, run_cluster
+from keeper.devnet.launch import PASSWORD
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, TraderActions, make_trader, venue_chain
 from keeper.margin.breaker import RestrictedAction
@@ -33,6 +30,7 @@ from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.epoch.resume_request import OPTION
 from keeper.node import backup
 from p2p.consensus.quorum import quorum
+from tests.support.clusters import devnet, kill_all, start_all
 from tests.support.faults.anvil_client import AnvilClient, NodeError
 from tests.support.virtual_devnet.rig import virtual_keepers
 
@@ -77,18 +75,15 @@ def back_up(members: list[KeeperProcess]) -> None:
 
 
 async def restore(members: list[KeeperProcess], *, has_state: bool = True) -> None:
+    await kill_all(members)
     for member in members:
-        member.kill()
-    for member in members:
-        await member.stop()
         shutil.rmtree(member.home)
         backup.restore(member.home.with_suffix(".tar.gz"), member.home, lambda: PASSWORD)
         if not has_state:  # as from a backup of release 0.5.0
             with closing(sqlite3.connect(member.home / "keeper.db")) as database, database:
                 database.execute("DROP TABLE backup_state")
                 database.execute("DELETE FROM schema WHERE name = 'backup_state'")
-    for member in members:
-        await member.start()
+    await start_all(members)
 
 
 async def halt_and_resume(cluster: Cluster) -> None:
@@ -299,16 +294,7 @@ INCIDENTS: dict[str, Callable[[Cluster], Awaitable[None]]] = {
 
 
 async def main(name: str, folder: Path) -> None:
-    cache = Path.home() / ".cache" / "flowkeeper"
-    async with run_cluster(
-        folder,
-        cache,
-        keepers=4,
-        chains=2,
-        tick_ms=1_000,
-        announce=lambda _: None,
-        finality_s=40 if name == "slow-finality" else 0,
-    ) as cluster:
+    async with devnet(folder, 4, finality_s=40 if name == "slow-finality" else 0) as cluster:
         await until(cluster, "ready", partial(all_are_ready, cluster))
         await INCIDENTS[name](cluster)
         for member in cluster.keepers:

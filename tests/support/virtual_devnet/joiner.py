@@ -6,10 +6,7 @@ The auctions are those of orders. They are the hardest to reach, because each op
 moves the cut. The keepers are stopped while the orders wait for finality, which saves those views.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+from tests.support.faults.virtual_time import clock  # isort: skip
 
 import sys
 from collections import Counter
@@ -21,8 +18,7 @@ import trio
 
 from keeper.common.units import ceil_div
 from keeper.devnet import launch, playground
-from keeper.devnet.chains import free_port
-from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.arena import traders as arena_traders
@@ -30,7 +26,7 @@ from keeper.devnet.scenarios.arena.market import PriceReplay
 from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in
-from tests.support.anvil import CACHE
+from tests.support.clusters import add_keeper, devnet
 from tests.support.figures import figure
 from tests.support.finality_steps import FinalitySteps
 from tests.support.virtual_devnet.distance import distant_node
@@ -38,7 +34,6 @@ from tests.support.virtual_devnet.rig import virtual_keepers
 
 MEMBERS = 2
 """A committee of this size gives no seat to a newcomer, and one member's bid closes a round."""
-TICK_MS = 1_000
 ONE_WAY_S = 0.1
 RPC_ROUND_TRIP_S = 0.05
 STARTS_APART_S = 13
@@ -53,12 +48,7 @@ STATUS_POLL_S = 4
 
 async def _add_joiner(cluster: Cluster) -> None:
     """Add a bonded keeper, and fund every keeper's filler."""
-    joiner = KeeperProcess(MEMBERS, cluster.folder / "joiner", free_port(), free_port())
-    launch.make_home(cluster, joiner, (launch.bootstrap_multiaddr(cluster.keepers[0]),))
-    await launch.fund(cluster, [joiner])
-    await launch.join(cluster, [joiner])
-    launch.admit(cluster, joiner)
-    cluster.keepers.append(joiner)
+    cluster.keepers.append(await add_keeper(cluster, "joiner"))
     for chain in cluster.contracts:
         wallet = cluster.wallets[chain.id]
         for keys in filter(None, (keeper.keys for keeper in cluster.keepers)):
@@ -100,14 +90,10 @@ async def _compete(cluster: Cluster, finality: FinalitySteps) -> None:
 
 
 async def main(finality: FinalitySteps, folder: Path) -> None:
-    starting = launch.run_cluster(
+    starting = devnet(
         folder,
-        CACHE,
-        keepers=MEMBERS,
-        chains=2,
-        announce=lambda _: None,
+        MEMBERS,
         policies={"filling": "filling"},
-        tick_ms=TICK_MS,
         accounts=1 + SPARE_ACCOUNTS,
         finality_s=finality.lag_s + finality.step_s,
     )

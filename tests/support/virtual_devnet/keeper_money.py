@@ -7,10 +7,7 @@ With `--finality SECONDS`, a single member only withdraws. Run this module as it
 replaces the system clocks.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import argparse
 import json
@@ -29,7 +26,6 @@ from keeper.common.units import PPM
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import Feeds, first_prices
-from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios.arena import market as arena_market
 from keeper.devnet.scenarios.arena.game import Arena
 from keeper.devnet.scenarios.arena.money import (
@@ -45,7 +41,7 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from keeper.web.client import get_json
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 from tests.support.figures import at_least, at_most, figure
 from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.rig import virtual_keepers
@@ -174,19 +170,13 @@ async def _withdraw_slowly(cluster: Cluster, finality_s: int) -> None:
 
 
 async def _run(folder: Path, finality_s: int) -> None:
-    start = partial(
-        run_cluster, folder, CACHE, chains=2, announce=progress, accounts=TRADERS + SPARE_ACCOUNTS
-    )
+    start = partial(devnet, folder, announce=progress, accounts=TRADERS + SPARE_ACCOUNTS)
     if finality_s:
-        async with start(keepers=1, tick_ms=5_000, finality_s=finality_s) as cluster:
+        async with start(1, tick_ms=5_000, finality_s=finality_s) as cluster:
             await _withdraw_slowly(cluster, finality_s)
         return
     async with start(
-        keepers=4,
-        tick_ms=1_000,
-        playground=True,
-        strategies=arena_market.STRATEGIES,
-        adjust=arena_market.parameters,
+        4, playground=True, strategies=arena_market.STRATEGIES, adjust=arena_market.parameters
     ) as cluster:
         await _play(cluster)
 
@@ -197,10 +187,7 @@ def main() -> None:
     parser.add_argument("--finality", type=int, default=0)
     parser.add_argument("--dir", help="an empty directory that keeps the homes and logs")
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        virtual_keepers() as virtual,
-    ):
+    with tempfile.TemporaryDirectory() as folder, virtual_keepers() as virtual:
         trio.run(_run, Path(options.dir or folder), options.finality, clock=virtual)
 
 

@@ -31,6 +31,7 @@ from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from tests.support.anvil import pinned_anvil
+from tests.support.clusters import start_all
 from tests.support.exchanges.memory_books import SECTION, memory_books
 from tests.support.faults import clock
 from tests.support.faults.chain import GWEI, ChainRules, WorldChain
@@ -218,8 +219,7 @@ class PlannedNetwork:
 
     async def _start_after_finality(self) -> None:
         await self.wait_for_finality()
-        for member in self.members:
-            await member.start()
+        await start_all(self.members)
 
     # For stories
 

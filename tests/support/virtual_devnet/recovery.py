@@ -3,10 +3,7 @@
 The arguments are a folder, and the numbers of past events and of past views.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import json
 import sys

@@ -3,7 +3,7 @@
     with scratch_folder() as folder, virtual_keepers() as virtual:
         trio.run(main, folder, clock=virtual)
 
-The process must have called `clock.install` before it imported the product.
+The program must import `tests.support.faults.virtual_time` before the product.
 """
 
 import os

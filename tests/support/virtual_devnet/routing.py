@@ -3,10 +3,7 @@
 The arguments are the seconds to finality and a folder.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 import sys
 from pathlib import Path
@@ -19,11 +16,10 @@ from keeper.common.abi import calldata
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, keeper_command
 from keeper.devnet.feeds import publishing_prices
-from keeper.devnet.launch import run_cluster
 from keeper.network.deploy.contract_calls import view
 from keeper.network.status.risk import REPORT_INTERVAL_S
 from keeper.network.status.vault_balances import READ_S
-from tests.support.anvil import CACHE
+from tests.support.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 from tests.support.virtual_devnet.routing_policy import refill_policy
 
@@ -72,13 +68,10 @@ async def play(cluster: Cluster, finality_s: int) -> None:
 
 
 async def main(finality_s: int, folder: Path) -> None:
-    running = run_cluster(
+    running = devnet(
         folder,
-        CACHE,
-        keepers=1,
-        chains=2,
+        1,
         tick_ms=4_000,
-        announce=lambda _: None,
         playground=True,
         policies={"routing": refill_policy(folder, 110_000)},
         finality_s=finality_s,

@@ -1,9 +1,6 @@
 """Play `tests.support.runbook` on virtual time."""
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 
 import trio

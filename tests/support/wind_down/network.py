@@ -21,6 +21,7 @@ from keeper.devnet import launch
 from keeper.network.deploy.contract_calls import transaction
 from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.web.client import get_json
+from tests.support.clusters import start_all
 from tests.support.faults import clock
 from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.in_process import attempt, output_of
@@ -241,8 +242,7 @@ class WindDownNetwork(PlannedNetwork):
 
     async def start_halted(self) -> None:
         """Start the members, and wait until they have stalled."""
-        for member in self.members:
-            await member.start()
+        await start_all(self.members)
         await self.cluster.wait(
             "the halt",
             lambda seen: all(it.get("stalled") for it in seen.values()),

@@ -5,10 +5,7 @@
 Run this module as its own process: it replaces the clocks.
 """
 
-# ruff: noqa: E402
-from tests.support.faults import clock
-
-clock.install()
+from tests.support.faults.virtual_time import clock  # isort: skip
 
 import json
 import re
