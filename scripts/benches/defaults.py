@@ -10,17 +10,16 @@ import os
 import sys
 from collections.abc import Sequence
 from fnmatch import fnmatch
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import trio
-import typer
 
-from keeper.cli.main import app
 from tests.support.faults.defaults.set_ups import SET_UPS
 from tests.support.faults.defaults.user import LEVELS, Options, Result, SetUp, Step
 from tests.support.faults.runner import Runner, built
 from tests.support.figures import at_most, exit_by_goals, figure
 from tests.support.generated.reference_pages import below
+from tests.support.in_process import todays_program
 
 MAX_GAP = 0.0025
 """The share of the loan that the defaults may lose beyond the best options."""
@@ -58,12 +57,12 @@ def parse() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def compare(runner: Runner, command: Any, set_up: SetUp, level: int) -> Comparison:
+def compare(runner: Runner, set_up: SetUp, level: int) -> Comparison:
     """Play a set-up with its defaults, with each expert's options, and without a keeper."""
 
     def play(steps: Sequence[Step], options: Options) -> Result:
         async def work() -> Result:
-            user = set_up.user(runner.story, runner.world, command, level)
+            user = set_up.user(runner.story, runner.world, level)
             return await user.play(steps, options)
 
         outcome, result = runner.run_beside_node(work)
@@ -90,8 +89,8 @@ def print_row(worst: Comparison, is_useful: bool) -> None:
 async def main(options: argparse.Namespace) -> None:
     """Print the table and the figures."""
     os.environ["COLUMNS"] = "300"
-    command, patterns = typer.main.get_command(app), options.set_up or ["*"]
-    list(below(command, "keeper"))  # imports the commands once for all runs
+    patterns = options.set_up or ["*"]
+    list(below(todays_program(), "keeper"))  # imports the commands once for all runs
     chosen = [one for one in SET_UPS if any(fnmatch(one.name, each) for each in patterns)]
     assert chosen, f"the set-ups are {[one.name for one in SET_UPS]}"
     headings = "set-up", "loan", "level", "no keeper", "defaults", "best", "gap", "outcome"
@@ -102,7 +101,7 @@ async def main(options: argparse.Namespace) -> None:
         async with built(story()) as runner:
             runner.verbose = options.verbose
             for set_up in (one for one in chosen if one.user.story is story):
-                rows = [compare(runner, command, set_up, at) for at in options.level or LEVELS]
+                rows = [compare(runner, set_up, at) for at in options.level or LEVELS]
                 is_useful = any(row.is_useful for row in rows)
                 worst = max(rows, key=lambda row: (row.gap > MAX_GAP, row.default.error, row.gap))
                 print_row(worst, is_useful)

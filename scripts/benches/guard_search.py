@@ -5,9 +5,7 @@ import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 import io
 
 import trio
-import typer
 
-from keeper.cli.main import app
 from keeper.guard.history import DAY_S
 from keeper.guard.setup.watch import SEARCH_S
 from tests.support.faults.lives.market import AAVE, MORPHO, REMOTE, BorrowersMarket
@@ -23,7 +21,7 @@ WINDOW_S = 3_600
 async def main() -> None:
     """Measure an owner with a loan at Aave, a repaid one at Morpho, and funds on Arbitrum."""
     async with built(market := BorrowersMarket()) as runner:
-        world, command = runner.world, typer.main.get_command(app)
+        world = runner.world
 
         async def count() -> dict[str, int]:
             for venue in (AAVE, MORPHO):
@@ -36,7 +34,7 @@ async def main() -> None:
             await world.next_blocks()
             (key := world.machine.home / "owner.key").write_text(market.key.hex())
             words, output = ["guard", "add", market.owner, f"--key={key}"], io.StringIO()
-            assert not await invoke(world, command, words, output), output.getvalue()
+            assert not await invoke(world, words, output), output.getvalue()
             await trio.sleep(SEARCH_S / 4)
             first = len(world.sent)
             await trio.sleep(WINDOW_S)

@@ -7,13 +7,10 @@ import importlib
 import pkgutil
 from collections import Counter
 from functools import partial
-from typing import Any
 
 import trio
-import typer
 
 import keeper.guard
-from keeper.cli.main import app
 from scripts.benches._resumable_lives import due_lives, parser_of, record
 from tests.support.faults.circle import NOTICE_S
 from tests.support.faults.lives.checker import LifeOutcome
@@ -22,6 +19,7 @@ from tests.support.faults.lives.market import BorrowersMarket
 from tests.support.faults.lives.published_stop import PublishedStop
 from tests.support.faults.runner import built
 from tests.support.figures import at_least, at_most, exit_by_goals, figure
+from tests.support.in_process import todays_program
 
 
 def parse() -> argparse.Namespace:
@@ -36,8 +34,7 @@ def parse() -> argparse.Namespace:
 
 async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome]:
     """Run each life in a copy of one world."""
-    command: Any = typer.main.get_command(app)
-    command.get_command(None, "guard").list_commands(None)  # imports it once for all lives
+    todays_program().get_command(None, "guard").list_commands(None)  # imports it once for all lives
     for module in pkgutil.walk_packages(keeper.guard.__path__, "keeper.guard."):
         if ".adapters.exchange" not in module.name:  # ccxt would make each fork slower
             importlib.import_module(module.name)
@@ -47,7 +44,7 @@ async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome
 
         async def live(seed: int) -> LifeOutcome:
             kind = PublishedStop if options.published else Life
-            life = kind(seed, market, runner.world, command)
+            life = kind(seed, market, runner.world)
             life.has_bridge_faults = not options.working_bridge
             return await life.run()
 

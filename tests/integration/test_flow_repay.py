@@ -125,7 +125,7 @@ async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
             account = harness.accounts[at]
             await aave.pool.tx("borrow", usdc.address, debt, 2, 0, account, sender=account)
         await anvil.rpc.call("evm_increaseTime", [86_400])
-        await feed.tx("updateAnswer", PRICE * E8)
+        await feed.tx("set_answer", PRICE * E8)
         committee = await deploy_artifact(harness, "Committee", NETWORK, 10, 100)
         key = int.from_bytes(GROUP.public_key.format()[1:], "big")
         await committee.tx("genesis", EPOCH, key, keccak(b"config"), members())

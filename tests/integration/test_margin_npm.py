@@ -3,16 +3,14 @@
 import json
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import keccak, type_hash
 from keeper.margin.tree import STATE_TYPE, ZERO, Tree, state_leaf
+from tests.support.cached_packages import npm_folder
 
-VERSION = "1.0.8"
-FOLDER = Path(__file__).resolve().parents[2] / ".cache" / "npm" / "openzeppelin-merkle-tree"
 KINDS = ["bytes32", "uint256", "bytes32", "uint64", "bytes32", "uint32"]
 SCRIPT = """
 import { StandardMerkleTree, SimpleMerkleTree } from "@openzeppelin/merkle-tree";
@@ -35,31 +33,8 @@ process.stdout.write(JSON.stringify({
 pytestmark = pytest.mark.npm
 
 
-@pytest.fixture(scope="module")
-def folder() -> Path:
-    """Return a folder with the pinned package, or skip saying why there is none."""
-    node, npm = shutil.which("node"), shutil.which("npm")
-    if node is None or npm is None:
-        pytest.skip("node and npm are not installed")
-    if not (FOLDER / "node_modules").exists():
-        FOLDER.mkdir(parents=True, exist_ok=True)
-        (FOLDER / "package.json").write_text('{"private":true,"type":"module"}')
-        package = f"@openzeppelin/merkle-tree@{VERSION}"
-        done = subprocess.run(
-            [npm, "install", "--no-audit", "--no-fund", "--save-exact", package],
-            cwd=FOLDER,
-            capture_output=True,
-            text=True,
-            timeout=180,
-            check=False,
-        )
-        if done.returncode:
-            shutil.rmtree(FOLDER)
-            pytest.skip(f"npm cannot fetch {package}: {done.stderr.strip()[-200:]}")
-    return FOLDER
-
-
-def test_proofs_interoperate_both_ways(folder: Path) -> None:
+def test_proofs_interoperate_both_ways() -> None:
+    folder = npm_folder("openzeppelin-merkle-tree", "@openzeppelin/merkle-tree@1.0.8")
     count = 21
     fields = [(i, keccak(bytes([i])), 2**40 + i, keccak(b"l%d" % i), i % 3) for i in range(count)]
     tree = Tree(state_leaf(*row) for row in fields)

@@ -13,7 +13,7 @@ from p2p.port import Topic
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Certificate, Committee, Kind, Member, Vote
 from p2p.wire import decode, encode
-from tests.support.peers.js import JsNode, missing
+from tests.support.peers.js import JsNode
 from tests.support.peers.port_contract import id_of, ids, seed_of, take
 from tests.support.peers.ports import free_ports
 from tests.support.timeouts import fail_after
@@ -24,12 +24,9 @@ JS = 7
 
 @pytest.fixture
 def js() -> Iterator[JsNode]:
-    reason = missing()
-    if reason:
-        pytest.skip(reason)
     node = JsNode(seed_of(JS), free_ports(1)[0], Topic.BIDS, Topic.CERTIFICATES)
     yield node
-    node.stop()
+    node.close()
 
 
 def certificate() -> tuple[Committee, Certificate]:

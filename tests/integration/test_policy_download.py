@@ -76,11 +76,8 @@ class Exchange(QuietHandler):
         }[path]
 
     def answer(self, status, content, pause_s=0):
-        self.send_response(status)
-        if pause_s:
-            self.send_header("Retry-After", str(pause_s))
-        self.end_headers()
-        self.wfile.write(json.dumps(content).encode())
+        headers = {"Retry_After": str(pause_s)} if pause_s else {}
+        self.reply(status, json.dumps(content).encode(), **headers)
 
 
 @pytest.fixture
@@ -93,7 +90,7 @@ def exchange(tmp_path, monkeypatch):
 
 
 def download(exchange, *options, pair="ETH/USDT"):
-    url = f"http://127.0.0.1:{exchange.server_port}"
+    url = exchange.origin
     period = "--from", "2024-08-05", "--to", "2024-08-07"
     line = ["download", pair, str(exchange.file), *period, *options, "--url", url, "--json"]
     done = CliRunner().invoke(app, line)

@@ -22,6 +22,7 @@ from keeper.devnet.contract_harness import automining
 from keeper.devnet.drill.aave import DrillTarget, drill, target_of
 from keeper.devnet.drill.report import Drill
 from keeper.devnet.launch import run_cluster
+from keeper.devnet.protocols.uniswap import Uniswap, deploy_uniswap
 from keeper.liquidator.runner import RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
@@ -40,11 +41,8 @@ from tests.support.policies.contracts import (
     Contract,
     EvmHarness,
     Perpetual,
-    Uniswap,
-    add_pool,
     deploy_aave,
     deploy_perpetual,
-    deploy_uniswap,
     list_reserve,
     move_perpetual,
 )
@@ -101,12 +99,12 @@ async def lending(harness: EvmHarness) -> Lending:
     await list_reserve(harness, aave, weth, 18, feed, (8000, 8250, 10500))
     await list_reserve(harness, aave, usdc, 6, await harness.feed(10**8), (7500, 8000, 10400))
     await aave.configurator.tx("setReserveFlashLoaning", usdc.address, True)
-    dex = await deploy_uniswap(harness, weth.address)
+    dex = await deploy_uniswap(harness, weth.address, CACHE / "npm")
     lender = harness.accounts[1]
     await usdc.tx("mint", 50_000_000 * USD, sender=lender)
     await usdc.tx("approve", aave.pool.address, MAX_UINT, sender=lender)
     await aave.pool.tx("supply", usdc.address, 50_000_000 * USD, lender, 0, sender=lender)
-    await add_pool(harness, dex, (weth, usdc), (20_000 * ETHER, 20_000 * 1_750 * USD))
+    await dex.add_pool((weth, usdc), (20_000 * ETHER, 20_000 * 1_750 * USD))
     return Lending(aave, dex, weth, usdc, feed)
 
 
@@ -186,7 +184,7 @@ async def test_only_live_mode_sends(anvil_binary: Path) -> None:
         user = bench.harness.accounts[4]
         await borrow(deployment, user, 15_000)
         await fund(deployment, bench.keeper)
-        await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
+        await deployment.feed.tx("set_answer", 1_750 * 10**8)
         before, section = await bench.sent(), deployment.section()
         outcomes = {Mode.OFF: "refused", Mode.SHADOW: "recorded", Mode.DRY: "rehearsed"}
         for mode, status in outcomes.items():
@@ -210,7 +208,7 @@ async def test_an_untrusted_policy_cannot_spend_beyond_the_task(
         deployment = await lending(bench.harness)
         await borrow(deployment, bench.harness.accounts[4], 15_000)
         await fund(deployment, bench.keeper)
-        await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
+        await deployment.feed.tx("set_answer", 1_750 * 10**8)
         greedy = {"target": plugin("Giveaway"), "home": tmp_path}
         async with bench.runner(
             deployment.section(), Mode.LIVE, Store(":memory:"), **greedy
@@ -409,7 +407,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     with (keeper.home / "keeper.toml").open("a") as file:
         file.write(toml({"aave": deployment.section(), "perp": perps}))
     async with automining(anvil):
-        await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
+        await deployment.feed.tx("set_answer", 1_750 * 10**8)
         await fall(harness, perp)
     await keeper.start()
     runners = await liquidated_on(keeper, "perp", "aave")

@@ -17,6 +17,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId, symbol
+from keeper.devnet.protocols.uniswap import Uniswap, deploy_uniswap
 from keeper.route.files import lane_to_json, parse_graph
 from keeper.route.ticks import TickState, sell, sqrt_ratio, tick_at
 from keeper.settings import template
@@ -25,15 +26,8 @@ from keeper.settings.rules import RULE_SET
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.bridges.route_markets import lane as lane_of
 from tests.support.commands import invoke_in_thread
-from tests.support.policies.contracts import (
-    CORE,
-    LATER,
-    MAX_UINT,
-    Contract,
-    EvmHarness,
-    Uniswap,
-    deploy_uniswap,
-)
+from tests.support.policies.contracts import CORE, LATER, MAX_UINT, Contract, EvmHarness
+from tests.support.protocols.lending import CACHE
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
@@ -91,7 +85,7 @@ async def dex_of(binary: Path) -> AsyncIterator[Dex]:
             left, right = await harness.token("A", 18), await harness.token("B", 6)
             if int(left.address, 16) > int(right.address, 16):
                 left, right = right, left
-            uniswap = await deploy_uniswap(harness, left.address)
+            uniswap = await deploy_uniswap(harness, left.address, CACHE)
             for token in (left, right):
                 await token.tx("mint", 10**40)
                 for spender in (uniswap.positions, uniswap.router):

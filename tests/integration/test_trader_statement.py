@@ -62,13 +62,10 @@ def answers(monkeypatch):
         def do_GET(self):
             answer = served.get(self.path.split("/")[1])
             body = json.dumps(answer, default=operator.call).encode()
-            self.send_response(200 if answer else 404)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+            self.reply(200 if answer else 404, body)
 
     with LoopbackServer(Handler) as server:
-        served["url"] = f"http://127.0.0.1:{server.server_port}"
+        served["url"] = server.origin
         yield served
 
 

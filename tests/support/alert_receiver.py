@@ -27,8 +27,7 @@ class _Take(QuietHandler):
     server: Receiver
 
     def do_POST(self) -> None:
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        body = json.loads(self.read_body())
         self.server.came.append((time.monotonic(), body["title"]))
         self.server.got.put(body)
-        self.send_response(self.server.status)
-        self.end_headers()
+        self.reply(self.server.status)

@@ -5,11 +5,9 @@ chain here and require the same result and the same logs.
 """
 
 import json
-import shutil
 import subprocess
-import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from itertools import count
 from pathlib import Path
@@ -19,21 +17,10 @@ import pytest
 
 from keeper.chain.gas_estimates import MEASURED, CallKind
 from keeper.devnet.chains import Anvil
+from tests.support.cached_packages import npm_folder
 
 VERSION = "10.1.3"
-PACKAGES = (
-    "binarytree",
-    "block",
-    "common",
-    "evm",
-    "mpt",
-    "rlp",
-    "statemanager",
-    "tx",
-    "util",
-    "vm",
-)
-HOME = Path(__file__).resolve().parents[2] / ".cache" / "npm" / f"ethereumjs-{VERSION}"
+PACKAGES = "binarytree", "block", "common", "evm", "mpt", "rlp", "statemanager", "tx", "util", "vm"
 CALL_GAS = 2**24
 """The cap of EIP-7825. Gas above it would pay for storage from a separate reservoir (EIP-8037),
 which would hide any fixed gas limit inside a contract."""
@@ -129,33 +116,16 @@ def _log(row: Sequence[str]) -> Log:
     return at, tuple(topics), data
 
 
-def _install() -> None:
-    if shutil.which("node") is None or shutil.which("npm") is None:
-        pytest.skip("needs node and npm")
-    if HOME.is_dir():
-        return
-    HOME.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=HOME.parent) as scratch:
-        folder = Path(scratch) / "package"
-        folder.mkdir()
-        (folder / "package.json").write_text('{"private": true, "type": "module"}')
-        names = [f"@ethereumjs/{name}@{VERSION}" for name in PACKAGES]
-        command = ["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", *names]
-        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-        if done.returncode:
-            pytest.skip(f"npm could not fetch @ethereumjs/vm: {done.stderr[-200:]}")
-        with suppress(OSError):  # another test process installed it first
-            folder.rename(HOME)
-
-
 @contextmanager
 def node_process() -> Iterator[subprocess.Popen[str]]:
     """Run the node process, which ends when its input is closed."""
-    _install()
+    folder = npm_folder(
+        f"ethereumjs-{VERSION}", *(f"@ethereumjs/{it}@{VERSION}" for it in PACKAGES)
+    )
     script = Path(__file__).with_suffix(".mjs").read_text()
     command = ["node", "--input-type=module", "--eval", script]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(command, cwd=HOME, text=True, **pipes) as process:
+    with subprocess.Popen(command, cwd=folder, text=True, **pipes) as process:
         yield process
 
 

@@ -4,7 +4,11 @@ import fcntl
 import shutil
 import subprocess
 import sys
+import tempfile
+from contextlib import suppress
 from pathlib import Path
+
+import pytest
 
 from tests.support.shared_data import ROOT
 
@@ -25,4 +29,25 @@ def installed(name: str, *arguments: str) -> Path:
                 [*pip, str(target), *arguments], check=True, capture_output=True, timeout=400
             )
             complete.write_text(wanted)
+    return target
+
+
+def npm_folder(name: str, *packages: str) -> Path:
+    """Return a folder in which node can import some pinned packages, or skip the test."""
+    if shutil.which("node") is None or shutil.which("npm") is None:
+        pytest.skip("needs node and npm")
+    target = ROOT / ".cache" / "npm" / name
+    if not (target / "node_modules").is_dir():
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
+            (folder := Path(scratch) / "package").mkdir()
+            (folder / "package.json").write_text('{"private": true, "type": "module"}')
+            command = ["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", *packages]
+            done = subprocess.run(
+                command, cwd=folder, capture_output=True, text=True, timeout=400, check=False
+            )
+            if done.returncode:
+                pytest.skip(f"npm could not fetch {name}: {done.stderr[-200:]}")
+            with suppress(OSError):  # another test process installed it first
+                folder.rename(target)
     return target

@@ -16,6 +16,11 @@ class LoopbackServer(ThreadingHTTPServer):
         self._thread = Thread(target=self.serve_forever, args=(0.02,), daemon=True)
         self._thread.start()
 
+    @property
+    def origin(self) -> str:
+        """Its URL without a path."""
+        return f"http://127.0.0.1:{self.server_port}"
+
     def __exit__(self, *_: object) -> None:
         self.close()
 
@@ -36,6 +41,18 @@ class QuietHandler(BaseHTTPRequestHandler):
 
     timeout = 30
     """`close` waits this long for a client that has connected and sends nothing."""
+
+    def read_body(self) -> bytes:
+        """Return the request's body."""
+        return self.rfile.read(int(self.headers["content-length"]))
+
+    def reply(self, status: int, body: bytes = b"", **headers: str) -> None:
+        """Send the response. An underscore in a header's name is a hyphen."""
+        self.send_response(status)
+        for name, value in (headers | {"content_length": str(len(body))}).items():
+            self.send_header(name.replace("_", "-"), value)
+        self.end_headers()
+        self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
         pass

@@ -57,6 +57,31 @@ def deploying_version(version: int) -> Iterator[None]:
         yield
 
 
+async def deploy_contracts(
+    anvils: Sequence[Anvil], network: bytes, markets: Sequence[NewMarket], **terms: Any
+) -> NetworkSpec:
+    """Deploy a hub on the lowest chain and a venue on each other, without a committee."""
+    hub, *others = sorted(anvil.chain for anvil in anvils)
+    parameters = Parameters.devnet([anvil.chain for anvil in anvils])
+    venues = terms.pop("venues", others)
+    chains = [
+        await deploy_chain(
+            BatchSender(anvil.rpc, anvil.chain, anvil.key(0)),
+            network,
+            parameters,
+            hub=anvil.chain == hub,
+            venue=anvil.chain in venues,
+            markets=markets,
+            assets=[("USDC", 10**8)],
+            receivers=[account_id(network, bytes(19) + bytes([at])) for at in range(4)],
+            **terms,
+        )
+        for anvil in anvils
+    ]
+    fields = network, 0, 500, hub, tuple(chains), parameters.encode()
+    return NetworkSpec(*fields, generation=GENERATION_2, rule_set=RULE_SET)
+
+
 async def deploy_network(
     anvils: Sequence[Anvil],
     folder: Path,
@@ -67,34 +92,14 @@ async def deploy_network(
 
     A venue of version 6 has no order delay, so the feed's next round fills an order.
     """
-    parameters = Parameters.devnet([anvil.chain for anvil in anvils])
-    specs, urls, wallets = [], {}, {}
-    for anvil in anvils:
-        chain = anvil.chain
-        urls[str(chain)], wallets[chain] = anvil.url, BatchSender(anvil.rpc, chain, anvil.key(0))
-        specs.append(
-            await deploy_chain(
-                wallets[chain], NETWORK, parameters,
-                hub=chain == HUB, venue=chain != HUB, assets=[("USDC", 10**8)],
-                markets=[NewMarket(symbol(name), 3_000 * 10**8) for name in markets],
-                receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
-                order_delay_s=ORDER_DELAY_S if version == CURRENT_VERSION else 0,
-                version=version,
-            )
-        )  # fmt: skip
+    listed = [NewMarket(symbol(name), 3_000 * 10**8) for name in markets]
+    delay_s = ORDER_DELAY_S if version == CURRENT_VERSION else 0
+    spec = await deploy_contracts(anvils, NETWORK, listed, order_delay_s=delay_s, version=version)
+    urls = {str(anvil.chain): anvil.url for anvil in anvils}
+    wallets = {one.chain: BatchSender(one.rpc, one.chain, one.key(0)) for one in anvils}
     group_key = int.from_bytes(GROUP.public_key.format()[1:], "big")
     await install_committee(
-        wallets, specs, epoch=1, group_key=group_key, config=CONFIG, members=members()
-    )
-    spec = NetworkSpec(
-        NETWORK,
-        0,
-        500,
-        HUB,
-        tuple(specs),
-        parameters.encode(),
-        generation=GENERATION_2,
-        rule_set=RULE_SET,
+        wallets, spec.chains, epoch=1, group_key=group_key, config=CONFIG, members=members()
     )
     (folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
     (folder / "key").write_text(KEY.hex())

@@ -93,7 +93,7 @@ class Relay(LoopbackServer):
 
     def __init__(self, target: str = "") -> None:
         super().__init__(_RelayHandler)
-        self.target, self.url = target, f"http://127.0.0.1:{self.server_port}"
+        self.target, self.url = target, self.origin
         self.calls = Counter[str]()
         self.readiness: dict[str, Any] = {"ready": True, "reasons": []}
         self.is_open = threading.Event()
@@ -109,7 +109,7 @@ class _RelayHandler(QuietHandler):
     server: Relay
 
     def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         calls = json.loads(body)
         self.server.calls.update(
             one["method"] for one in (calls if isinstance(calls, list) else [calls])
@@ -118,20 +118,14 @@ class _RelayHandler(QuietHandler):
         link = HTTPConnection(urlsplit(self.server.target).netloc)
         with closing(link):
             link.request("POST", "/", body, {"content-type": "application/json"})
-            self._answer(200, link.getresponse().read())
+            self.reply(200, link.getresponse().read())
 
     def do_GET(self) -> None:
         if self.path != "/readyz":
-            return self._answer(404, b"{}")
+            return self.reply(404, b"{}")
         self.server.is_open.wait()
         readiness = self.server.readiness
-        return self._answer(200 if readiness["ready"] else 503, json.dumps(readiness).encode())
-
-    def _answer(self, status: int, body: bytes) -> None:
-        self.send_response_only(status)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
+        return self.reply(200 if readiness["ready"] else 503, json.dumps(readiness).encode())
 
 
 def entered(url: str) -> str:

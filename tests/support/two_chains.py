@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from keeper.chain.evm.codec import to_hex
 from keeper.chain.index import observation
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
@@ -27,11 +28,12 @@ from keeper.contracts.calls import SealTuple, decision_call, execute
 from keeper.contracts.port import Call
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
+from keeper.network.deploy.contract_calls import view
+from keeper.network.deploy.contracts import NewMarket, install_committee
 from keeper.network.epoch.member import rules
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
-from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
@@ -53,6 +55,7 @@ from tests.support.anvil import chain_of
 from tests.support.contracts import compact, vote_digest
 from tests.support.signing.keys import deal, seeded
 from tests.support.timeouts import fail_after
+from tests.support.trader_chains import deploy_contracts
 
 HUB, VENUE = ChainId(31501), ChainId(31502)
 E8, USD, ETHER = 10**8, 10**6, 10**18
@@ -217,11 +220,9 @@ class TwoChains:
 
     async def ask(self, chain: ChainId, name: str, function: str, *args: object) -> Any:
         """Return the result of a view function."""
-        call = {
-            "to": "0x" + self.contract(chain, name).hex(),
-            "data": "0x" + encode_call(name, function, *args).hex(),
-        }
-        raw = await self.indexes[chain].anvil.rpc.call("eth_call", [call, "latest"])
+        rpc = self.indexes[chain].anvil.rpc
+        to, data = self.contract(chain, name), encode_call(name, function, *args)
+        raw = await rpc.call("eth_call", [{"to": to_hex(to), "data": to_hex(data)}, "latest"])
         (value,) = decode_result(name, function, bytes.fromhex(raw[2:]))
         return value
 
@@ -329,13 +330,10 @@ class TwoChains:
         """Compare the accounts of this view with the on-chain token balances."""
         balances = {}
         for chain, index in self.indexes.items():
-            call = {
-                "to": "0x" + self.token(chain).hex(),
-                "data": "0x"
-                + encode_call("DevToken", "balanceOf", self.contract(chain, "Vault")).hex(),
-            }
-            raw = await index.anvil.rpc.call("eth_call", [call, "latest"])
-            balances[chain, self.token(chain)] = int(raw, 16)
+            token, vault = self.token(chain), self.contract(chain, "Vault")
+            balances[chain, token] = await view(
+                index.anvil.rpc, "DevToken", token, "balanceOf", vault
+            )
         tables = {chain: index.table for chain, index in self.indexes.items()}
         assert imbalances(self.network, tables, self.snapshot.state.rules, balances) == ()
 
@@ -435,34 +433,13 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
         for chain in (HUB, VENUE):
             running = chain_of(binary, chain, timestamp=START_S, manual_clock=True)
             anvils[chain] = await stack.enter_async_context(running)
-        receivers = [account_id(NETWORK_ID, bytes(19) + bytes([at])) for at in range(4)]
-        specs = [
-            await deploy_chain(
-                BatchSender(anvil.rpc, chain, anvil.key(0)),
-                NETWORK_ID,
-                parameters,
-                hub=chain == HUB,
-                venue=chain == VENUE,
-                markets=[NewMarket(ETH, 2_000 * E8)],
-                assets=[("USDC", E8)],
-                receivers=receivers,
-            )
-            for chain, anvil in anvils.items()
-        ]
+        network = await deploy_contracts(
+            [*anvils.values()], NETWORK_ID, [NewMarket(ETH, 2_000 * E8)]
+        )
         block = await anvils[HUB].rpc.call("eth_getBlockByNumber", ["latest", False])
         genesis = int(block["timestamp"], 16) * 1000
-        network = NetworkSpec(
-            NETWORK_ID,
-            genesis,
-            500,
-            HUB,
-            tuple(specs),
-            parameters.encode(),
-            keepers,
-            generation=GENERATION_2,
-            rule_set=RULE_SET,
-        )
-        indexes = {spec.id: Index(anvils[spec.id], spec) for spec in specs}
+        network = replace(network, genesis_time_ms=genesis, committee_size=keepers)
+        indexes = {spec.id: Index(anvils[spec.id], spec) for spec in network.chains}
         env = TwoChains(indexes, network, parameters)
         await env.found(keepers)
         with fail_after(120):

@@ -27,7 +27,7 @@ class Web3Signer(LoopbackServer):
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.server_port}"
+        return self.origin
 
 
 class _Answer(QuietHandler):
@@ -40,7 +40,7 @@ class _Answer(QuietHandler):
             self._say(404, "Resource not found")
 
     def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         secret = self.server.keys.get(self.path.removeprefix(SIGN))
         time.sleep(self.server.slow_s)
         if not self._known():
@@ -64,8 +64,4 @@ class _Answer(QuietHandler):
         return False
 
     def _say(self, status: int, text: str, kind: str = "text/plain; charset=utf-8") -> None:
-        self.send_response(status)
-        self.send_header("content-type", kind)
-        self.send_header("content-length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text.encode())
+        self.reply(status, text.encode(), content_type=kind)

@@ -85,6 +85,15 @@ class Wallet:
         while any(map(self._is_pending, requests)):  # noqa: ASYNC110 the chain has no event
             await trio.sleep(1)
 
+    async def visit_all(self, network: Network, output: io.StringIO) -> None:
+        """Visit each address that a command prints, until cancelled."""
+        visited = 0
+        while True:
+            await trio.sleep(0.5)
+            for found in re.findall(r"continue at \S+", output.getvalue())[visited:]:
+                visited += 1
+                await self.visit(network, io.StringIO(found))
+
     async def visit(self, network: Network, output: io.StringIO) -> None:
         """Open the address that a command prints, and make the requests of its page.
 

@@ -74,7 +74,6 @@ class Runner:
         world = self.world
         await world.next_blocks()
         for chain in world.chains:
-            chain.advance()
             chain.settled = len(chain.blocks) - 1
         world.machine.save()
         if not virtual:
@@ -85,7 +84,6 @@ class Runner:
         import_shared_modules()
         clock.go_virtual(self._start)
         for chain in world.chains:
-            chain.advance()
             chain.block_hash(len(chain.blocks) - 1)
         clock.CLOCKS.virtual, clock.CLOCKS.offset_s = None, 0.0
         world.machine.close_databases()

@@ -5,18 +5,11 @@
 Whole keepers run in the fault harness on virtual time.
 """
 
-# ruff: noqa: E402, ASYNC110  (a story polls the keeper and the chains)
-import os
-import sys
-
-if os.environ.get("PYTHONHASHSEED") != "0":  # a replay needs the same order of sets
-    os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-
-from tests.support.faults import clock
-
-clock.install()
+# ruff: noqa: ASYNC110  (a story polls the keeper and the chains)
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
 
 import json
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial

@@ -13,6 +13,7 @@ from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.world import World
+from tests.support.in_process import todays_program
 
 SENDING = "*@eth_sendRawTransaction*"
 """The faults that a story sweeps if only its transaction differs from another story's."""
@@ -108,3 +109,28 @@ class Story(ABC):
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether /status says that all is well."""
         return all(row["protection"] == "protected" for row in status["guards"])
+
+
+class CommandStory(Story):
+    """A user runs commands in place of the node. With no status, a wrong output is unsafe."""
+
+    unsafe = ""
+
+    @abstractmethod
+    async def use(self) -> None:
+        """Run the commands until the user is content."""
+
+    def replace_node(self, world: World) -> None:
+        """Let `use` begin with the incident, and again after each kill. Call it in `build`."""
+
+        async def program() -> None:
+            await self._begun.wait()
+            await self.use()
+            await trio.sleep_forever()
+
+        todays_program()  # it is built once, before the cases are forked
+        self._begun = trio.Event()
+        world.machine.program = program
+
+    async def incident(self, world: World, prices: Sequence[float]) -> None:
+        self._begun.set()

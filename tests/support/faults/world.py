@@ -112,6 +112,19 @@ class World:
         """Return the seconds since the case began."""
         return clock.now() - self._began
 
+    def has_struck(self, name: str, kind: str = "") -> bool:
+        """Return whether a fault has begun whose kind of request starts with a text."""
+        return any(
+            each.began is not None and each.fault.name == name and each.fault.kind.startswith(kind)
+            for each in self.injections
+        )
+
+    def are_aimed_faults_over(self) -> bool:
+        """Return whether there are faults, and each has struck one kind of request and ended."""
+        return bool(self.injections) and all(
+            each.fault.kind != ANY and each.ended <= self.elapsed() for each in self.injections
+        )
+
     def undelivered_usd(self) -> float:
         """Return the dollars that are in bridges."""
         return sum(undelivered() for undelivered in self.bridges)

@@ -24,11 +24,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from tests.support.faults import clock
-
-clock.install()
-
-# ruff: noqa: E402  (the product must import the replaced clocks)
 import trio
 
 from keeper.cli.main import app

@@ -1,20 +1,17 @@
-"""Unmodified Aave v3, Perpetual Protocol v2 and Uniswap v3 on a local chain, for tests only.
+"""Unmodified Aave v3.0 and Perpetual Protocol v2 on a local chain, for tests only.
 
 Artefacts come from packages pinned by version and digest, fetched once into a cache and never
-committed (some are under other licences than this project). The one contract of our own is a price
-feed that can be moved.
+committed (some are under other licences than this project).
 """
 
 import json
 from dataclasses import dataclass
-from functools import cache
 from math import isqrt
 from pathlib import Path
 from typing import Any
 
 import pytest
 from eth_utils.address import to_checksum_address
-from vyper import compile_code
 from web3 import Web3
 
 from keeper.common.errors import UnreachableError
@@ -41,56 +38,12 @@ PACKAGES = {
         "690e594c00d068441b7f6b212846fac4d5e8cb2761cf968efdf99ba4a7d5fdd2"
     ),
     "@uniswap/v3-core@1.0.1": packages.PINNED["@uniswap/v3-core@1.0.1"],
-    "@uniswap/v3-periphery@1.4.4": packages.PINNED["@uniswap/v3-periphery@1.4.4"],
 }
 AAVE = "@aave/core-v3@1.19.3"
 PERP = "@perp/curie-deployments@2023.4.12-1681295833590"
 CORE = "@uniswap/v3-core@1.0.1"
-PERIPHERY = "@uniswap/v3-periphery@1.4.4"
 LATER = 2**40
 RAY = 10**27
-
-FEED = """
-# A price feed that can be moved: the AggregatorV3 interface and the older latestAnswer.
-round: public(uint80)
-answers: HashMap[uint80, int256]
-times: HashMap[uint80, uint256]
-
-@deploy
-def __init__(answer: int256):
-    self._update(answer)
-
-@internal
-def _update(answer: int256):
-    self.round += 1
-    self.answers[self.round] = answer
-    self.times[self.round] = block.timestamp
-
-@external
-def updateAnswer(answer: int256):
-    self._update(answer)
-
-@external
-@view
-def decimals() -> uint8:
-    return 8
-
-@external
-@view
-def latestAnswer() -> int256:
-    return self.answers[self.round]
-
-@external
-@view
-def latestRoundData() -> (uint80, int256, uint256, uint256, uint80):
-    r: uint80 = self.round
-    return r, self.answers[r], self.times[r], self.times[r], r
-
-@external
-@view
-def getRoundData(r: uint80) -> (uint80, int256, uint256, uint256, uint80):
-    return r, self.answers[r], self.times[r], self.times[r], r
-"""
 
 
 def package(name: str) -> Path:
@@ -99,13 +52,6 @@ def package(name: str) -> Path:
         return packages.package(name, CACHE, PACKAGES)
     except UnreachableError as error:
         pytest.skip(str(error))
-
-
-@cache
-def feed_artifact() -> tuple[list[Any], str]:
-    """Return ABI and bytecode of the movable feed."""
-    compiled = compile_code(FEED, output_formats=("abi", "bytecode"))
-    return compiled["abi"], compiled["bytecode"]
 
 
 class EvmHarness(ContractHarness):
@@ -125,11 +71,6 @@ class EvmHarness(ContractHarness):
 
     def at(self, pack: str, path: str, address: str) -> Contract:
         return Contract(self, to_checksum_address(address), self.artifact(pack, path)["abi"])
-
-    async def feed(self, price: int) -> Contract:
-        """Deploy a feed that keeps its rounds."""
-        abi, code = feed_artifact()
-        return await self.deploy(abi, code, price)
 
     async def token(self, name: str, decimals: int) -> Contract:
         path = "artifacts/contracts/mocks/tokens/MintableERC20.sol/MintableERC20.json"
@@ -221,68 +162,6 @@ async def list_reserve(
     await aave.configurator.tx("initReserves", [entry])
     await aave.configurator.tx("configureReserveAsCollateral", token.address, *bps)
     await aave.configurator.tx("setReserveBorrowing", token.address, True)
-
-
-@dataclass
-class Uniswap:
-    """Uniswap v3: factory, router, positions, quoter."""
-
-    factory: Contract
-    router: Contract
-    positions: Contract
-    quoter: Contract
-
-
-async def deploy_uniswap(harness: EvmHarness, weth: str) -> Uniswap:
-    """Deploy Uniswap v3 core and periphery."""
-    base = "artifacts/contracts"
-    factory = await harness.make(CORE, f"{base}/UniswapV3Factory.sol/UniswapV3Factory.json")
-    deployed = [
-        await harness.make(PERIPHERY, f"{base}/{path}", factory.address, weth, *more)
-        for path, *more in (
-            ("SwapRouter.sol/SwapRouter.json",),
-            ("NonfungiblePositionManager.sol/NonfungiblePositionManager.json", ZERO_ADDRESS),
-            ("lens/QuoterV2.sol/QuoterV2.json",),
-        )
-    ]
-    return Uniswap(factory, *deployed)
-
-
-async def add_pool(
-    harness: EvmHarness,
-    dex: Uniswap,
-    pair: tuple[Contract, Contract],
-    amounts: tuple[int, int],
-    fee: int = 500,
-) -> None:
-    """Open a pool at the price the two amounts imply, with liquidity over its whole range."""
-    (first, second), (left, right) = pair, amounts
-    if int(first.address, 16) > int(second.address, 16):
-        first, second, left, right = second, first, right, left
-    root = isqrt((right << 192) // left)
-    await dex.positions.tx(
-        "createAndInitializePoolIfNecessary", first.address, second.address, fee, root
-    )
-    for token, amount in ((first, left), (second, right)):
-        await token.tx("mint", amount * 2)
-        await token.tx("approve", dex.positions.address, MAX_UINT)
-    edge = 887_270
-    await dex.positions.tx(
-        "mint",
-        (
-            first.address,
-            second.address,
-            fee,
-            -edge,
-            edge,
-            left,
-            right,
-            0,
-            0,
-            harness.deployer,
-            LATER,
-        ),
-    )
 
 
 @dataclass
@@ -387,9 +266,9 @@ async def deploy_perpetual(harness: EvmHarness, usdc: Contract, price: int) -> P
 
 async def move_perpetual(harness: EvmHarness, perp: Perpetual, price: int) -> None:
     """Publish an index price and let its time-weighted mean catch up."""
-    await perp.feed.tx("updateAnswer", price)
+    await perp.feed.tx("set_answer", price)
     await perp.base.tx("cacheTwap", 900)
     await harness.anvil.rpc.call("evm_increaseTime", [2000])
     await harness.anvil.mine()
-    await perp.feed.tx("updateAnswer", price)
+    await perp.feed.tx("set_answer", price)
     await perp.base.tx("cacheTwap", 900)

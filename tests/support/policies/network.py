@@ -1,6 +1,7 @@
 """A hub and a venue on real chains whose committees accept every seal, as in a drill."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 import trio
 
@@ -11,11 +12,10 @@ from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.chains import Anvil
 from keeper.devnet.drill.forks import constant_code
-from keeper.network.deploy.contracts import NewMarket, deploy_chain
-from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
-from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SET
+from keeper.network.deploy.contracts import NewMarket
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.calls import BatchCall
+from tests.support.trader_chains import deploy_contracts
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
 NETWORK = keccak(b"drill test")
@@ -27,37 +27,13 @@ async def deploy(
     anvils: Mapping[ChainId, Anvil], venues: Sequence[ChainId] = (VENUE,)
 ) -> NetworkSpec:
     """Deploy a hub and venues whose committees take every seal, as a copy's do."""
-    parameters = Parameters.devnet(list(anvils))
-    receivers = [account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)]
-    specs = []
-    for chain, anvil in anvils.items():
-        spec = await deploy_chain(
-            BatchSender(anvil.rpc, chain, anvil.key(0)),
-            NETWORK,
-            parameters,
-            hub=chain == HUB,
-            venue=chain in venues,
-            markets=[NewMarket(ETH, PRICE)],
-            assets=[("USDC", 10**8)],
-            receivers=receivers,
-        )
-        committee = spec.contract("Committee")
-        assert committee is not None
-        await anvil.rpc.call("anvil_setCode", ["0x" + committee.hex(), constant_code(1)])
-        specs.append(spec)
+    markets = [NewMarket(ETH, PRICE)]
+    network = await deploy_contracts([*anvils.values()], NETWORK, markets, venues=venues)
+    for spec in network.chains:
+        committee = "0x" + contract(spec, "Committee").hex()
+        await anvils[spec.id].rpc.call("anvil_setCode", [committee, constant_code(1)])
     block = await anvils[HUB].rpc.call("eth_getBlockByNumber", ["0x1", False])
-    genesis_ms = int(block["timestamp"], 16) * 1000
-    return NetworkSpec(
-        NETWORK,
-        genesis_ms,
-        500,
-        HUB,
-        tuple(specs),
-        parameters.encode(),
-        1,
-        generation=GENERATION_2,
-        rule_set=RULE_SET,
-    )
+    return replace(network, genesis_time_ms=int(block["timestamp"], 16) * 1000, committee_size=1)
 
 
 def contract(spec: ChainSpec, name: str) -> bytes:

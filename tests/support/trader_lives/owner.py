@@ -154,10 +154,5 @@ class Owner:
         wallet = f"--key {self._key_file} --network net.json"
         await self._bitcoin(f"ask {satoshis / 10**8:.8f} {BITCOIN_ADDRESS} {wallet}")
 
-    @property
-    def received_satoshis(self) -> int:
-        """The coins that have arrived at the owner's own address."""
-        return self._world.daemon.received[locking_script(NETWORK, BITCOIN_ADDRESS)]
-
     async def _bitcoin(self, line: str) -> str:
         return await commands.keeper(f"trade bitcoin {line} --home {self._world.member.home}")

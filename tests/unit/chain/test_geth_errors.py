@@ -24,13 +24,11 @@ INDEXING = RpcError("node", -32000, "transaction indexing is in progress")
 def serving(status, reply):
     class Handler(QuietHandler):
         def do_POST(self):
-            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            self.send_response(status)
-            self.end_headers()
-            self.wfile.write(reply(request).encode())
+            request = json.loads(self.read_body())
+            self.reply(status, reply(request).encode())
 
     with LoopbackServer(Handler) as server:
-        yield HttpRpc(f"http://127.0.0.1:{server.server_port}")
+        yield HttpRpc(server.origin)
 
 
 async def test_a_refused_host_name_names_the_option():

@@ -20,16 +20,13 @@ def endpoint(chain):
 
     class Handler(QuietHandler):
         def do_POST(self):
-            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            request = json.loads(self.read_body())
             reply = chain and {"jsonrpc": "2.0", "id": request["id"], "result": hex(chain)}
             body = json.dumps(reply).encode()
-            self.send_response(200 if chain else 503)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+            self.reply(200 if chain else 503, body)
 
     with LoopbackServer(Handler) as server:
-        yield f"http://127.0.0.1:{server.server_port}"
+        yield server.origin
 
 
 @pytest.fixture

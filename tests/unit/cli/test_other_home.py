@@ -31,9 +31,7 @@ def home(
 
     class Page(QuietHandler):
         def do_GET(self) -> None:
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write(json.dumps(status).encode())
+            self.reply(200, json.dumps(status).encode())
 
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     monkeypatch.setenv("KEEPER_HOME", str(tmp_path / "default" / "home"))

@@ -229,9 +229,7 @@ class Page(QuietHandler):
     """A server that answers every request with 404 and a list of its routes."""
 
     def do_GET(self) -> None:
-        self.send_response(404)
-        self.end_headers()
-        self.wfile.write(b"no such page; there are: /livez /readyz\n")
+        self.reply(404, b"no such page; there are: /livez /readyz\n")
 
 
 @pytest.fixture

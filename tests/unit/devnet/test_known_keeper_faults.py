@@ -47,7 +47,7 @@ class _Answer(QuietHandler):
     server: Provider
 
     def do_POST(self) -> None:
-        requests = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        requests = json.loads(self.read_body())
         calls = requests if isinstance(requests, list) else [requests]
         replies = [
             {"jsonrpc": "2.0", "id": call["id"], "result": self.server.result} for call in calls
@@ -56,10 +56,7 @@ class _Answer(QuietHandler):
             self.server.raw
             or json.dumps(replies if isinstance(requests, list) else replies[0]).encode()
         )
-        self.send_response(self.server.status)
-        self.send_header("content-length", str(len(raw)))
-        self.end_headers()
-        self.wfile.write(raw)
+        self.reply(self.server.status, raw)
 
 
 @pytest.fixture

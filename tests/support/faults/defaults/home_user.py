@@ -8,7 +8,6 @@ from typing import Any
 
 from tests.support.faults.chain import WorldChain
 from tests.support.faults.defaults.user import Options, User
-from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World
 
 AMPLE = "--max 500000"
@@ -18,8 +17,8 @@ AMPLE = "--max 500000"
 class HomeUser(User):
     """Leaves the story's home unused. `accounts` are the addresses of the new one, by name."""
 
-    def __init__(self, story: Any, world: World, command: Any, level: int) -> None:
-        super().__init__(story, world, command, level)
+    def __init__(self, story: Any, world: World, level: int) -> None:
+        super().__init__(story, world, level)
         self.accounts: dict[str, str] = {}
         self.local = {"init": f"--quick-keys --http-port {world.machine.http_port}"}
         self.story_settings = (world.machine.home / "keeper.toml").read_text()
@@ -70,7 +69,7 @@ class HomeUser(User):
     def units(self, chain: WorldChain, token: str) -> int:
         """Return a token's balance in the user's wallet and the keeper's accounts."""
         holders = self.wallet.account, *self.accounts.values()
-        return sum(chain.read(token, "balanceOf(address)", raw(one))[0] for one in holders)
+        return sum(chain.read(token, "balanceOf(address)", one)[0] for one in holders)
 
     def gas_wei(self) -> int:
         """Return the gas in the keeper's accounts."""

@@ -170,7 +170,7 @@ def gets_weth(account: str = "") -> Step:
     async def mint(user: Borrower) -> None:
         market, units = user.market, FUNDS * ETHER // CALM_PRICE
         to = await user.account(account) if account else market.owner
-        market.base.send(market.owner, market.weth, "mint(address,uint256)", raw(to), units)
+        market.base.send(market.owner, market.weth, "mint(address,uint256)", to, units)
 
     return mint
 

@@ -20,7 +20,7 @@ from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.duty import THRESHOLD, OnDuty
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World
-from tests.support.in_process import exit_status, run_client
+from tests.support.in_process import exit_status, run_client, todays_program
 from tests.support.protocols.lending import E8, ETHER, USD
 
 BUDGET = 10_000
@@ -56,9 +56,9 @@ class Network(OnDuty):
         """Open the owner's loan, and give the rival its funds."""
         send, owner, units = self.chain.send, raw(self.owner), int(ether * ETHER)
         weth, usdc = self._weth, self._usdc[1]
-        send(self._admin, weth.address, "mint(address,uint256)", raw(self._admin), units)
+        send(self._admin, weth.address, "mint(address,uint256)", self._admin, units)
         self._mint(1, raw(self._admin), dollars)
-        send(self._admin, "0x" + usdc.hex(), "approve(address,uint256)", raw(self.pool), MAX_UINT)
+        send(self._admin, usdc, "approve(address,uint256)", self.pool, MAX_UINT)
         supply = "supply(address,uint256,address,uint16)"
         send(self._admin, self.pool, supply, weth.raw, units, owner, 0)
         await world.next_blocks()
@@ -69,7 +69,7 @@ class Network(OnDuty):
 
     def loan(self) -> Holdings:
         """Return the owner's debt and collateral."""
-        data = self.chain.read(self.pool, "getUserAccountData(address)", raw(self.owner))
+        data = self.chain.read(self.pool, "getUserAccountData(address)", self.owner)
         return Holdings(-data[1] / E8, data[0] / E8 / self._price)
 
     def liquidate(self) -> None:
@@ -106,7 +106,7 @@ class Locker(User):
     async def invoke(self, words: Sequence[str], output: io.StringIO) -> bool:
         """Run a command of the trader's client."""
         with redirect_stdout(output), redirect_stderr(output):
-            return bool(await run_client(partial(exit_status, self.command, words)))
+            return bool(await run_client(partial(exit_status, todays_program(), words)))
 
     def set_price(self, dollars: float) -> None:
         """See `User`."""

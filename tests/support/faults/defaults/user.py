@@ -18,7 +18,6 @@ from tests.support.browser_wallet import signer
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.story import Story
-from tests.support.faults.transport import Network
 from tests.support.faults.world import World
 
 CLOSES = (
@@ -91,9 +90,9 @@ class User(ABC):
     keeps_exposure = False
     """The user wants to keep the net ether, so each change of it counts at the last price."""
 
-    def __init__(self, story: Any, world: World, command: Any, level: int) -> None:
+    def __init__(self, story: Any, world: World, level: int) -> None:
         self.market, self.world, self.level = story, world, scaled(level)
-        self.command, self.wallet = command, Wallet("", b"", {})
+        self.wallet = Wallet("", b"", {})
         self.variables: dict[str, str] = {}
         self.local: Options = {}
         """The options that only the local world needs."""
@@ -168,14 +167,14 @@ class User(ABC):
 
     async def invoke(self, words: Sequence[str], output: io.StringIO) -> bool:
         """Run a command, and return whether it failed."""
-        return await invoke(self.world, self.command, words, output)
+        return await invoke(self.world, words, output)
 
     async def _run(self, words: Sequence[str]) -> str:
         """Run a command, and accept its pages. The user does not wait for it beyond `COMMAND_S`."""
         output, failed = io.StringIO(), False
         page = self.world.network.at_port(self.page_port)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._visit_pages, page, output)
+            nursery.start_soon(self.wallet.visit_all, page, output)
             with trio.move_on_after(COMMAND_S):
                 failed = await self.invoke(words, output)
             nursery.cancel_scope.cancel()
@@ -184,14 +183,6 @@ class User(ABC):
         if failed:
             raise Refused(" ".join(output.getvalue().rpartition("error:")[2].split()))
         return output.getvalue()
-
-    async def _visit_pages(self, page: Network, output: io.StringIO) -> None:
-        visited = 0
-        while True:
-            await trio.sleep(0.5)
-            for found in re.findall(r"continue at \S+", output.getvalue())[visited:]:
-                visited += 1
-                await self.wallet.visit(page, io.StringIO(found))
 
     async def _sign(self, output: str) -> list[str] | None:
         """Do what a command's JSON asks for, and return the options of the repeat, if any."""

@@ -76,8 +76,8 @@ class Life:
 
     has_bridge_faults = True
 
-    def __init__(self, seed: int, market: BorrowersMarket, world: World, command: Any) -> None:
-        self._market, self._world, self._command = market, world, command
+    def __init__(self, seed: int, market: BorrowersMarket, world: World) -> None:
+        self._market, self._world = market, world
         self._random, self.outcome = random.Random(seed), LifeOutcome(seed)
         self._checker = LifeChecker(market, world)
         self._wallet = Wallet(market.owner, market.key, {one.id: one for one in world.chains})
@@ -160,19 +160,11 @@ class Life:
         self._note(line)
         output, page = io.StringIO(), self._world.network.at_port(DEFAULT_PORT)
 
-        async def visit_pages() -> None:
-            visited = 0
-            while True:
-                await trio.sleep(0.5)
-                for found in re.findall(r"continue at \S+", output.getvalue())[visited:]:
-                    visited += 1
-                    await self._wallet.visit(page, io.StringIO(found))
-
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(visit_pages)
+            nursery.start_soon(self._wallet.visit_all, page, output)
             failed = True
             with trio.move_on_after(COMMAND_S):
-                failed = await invoke(self._world, self._command, shlex.split(line)[1:], output)
+                failed = await invoke(self._world, shlex.split(line)[1:], output)
             nursery.cancel_scope.cancel()
         require(not failed, "advice", f"`{line}` failed: {output.getvalue()[-600:]}")
         return output.getvalue()

@@ -191,7 +191,7 @@ class BorrowersMarket(Story):
     def lend_out_ether(self) -> None:
         """Let another user borrow Aave's ether, so that no collateral can be withdrawn or sold."""
         send, user = partial(self.base.send, self._admin, self._pool), raw(self._admin)
-        (cash,) = self.base.read(self._stage.weth.address, "balanceOf(address)", raw(self._a_weth))
+        (cash,) = self.base.read(self._stage.weth.address, "balanceOf(address)", self._a_weth)
         cash -= ETHER // 10**6  # Aave lends no more than its aTokens, without accrued fees
         send("supply(address,uint256,address,uint16)", self._usdc, 10**9 * USD, user, 0)
         send("borrow(address,uint256,uint256,uint16,address)", self._weth, cash, 2, 0, user)
@@ -204,7 +204,7 @@ class BorrowersMarket(Story):
     def spend_funds(self) -> None:
         """Empty all places."""
         for place, (chain, token) in self._places.items():
-            if units := chain.read(token, "balanceOf(address)", raw(self.owner))[0]:
+            if units := chain.read(token, "balanceOf(address)", self.owner)[0]:
                 self._spend(place, units)
 
     def add_funds(self, place: str, dollars: float) -> None:
@@ -222,7 +222,7 @@ class BorrowersMarket(Story):
 
     def _spend(self, place: str, units: int) -> None:
         chain, token = self._places[place]
-        chain.send(self.owner, token, "transfer(address,uint256)", raw(self._admin), units)
+        chain.send(self.owner, token, "transfer(address,uint256)", self._admin, units)
 
     # The truth
 

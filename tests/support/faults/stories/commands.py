@@ -17,9 +17,7 @@ from functools import partial
 from typing import Any
 
 import trio
-import typer
 
-from keeper.cli.main import app
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM
 from keeper.devnet.contract_harness import automining
@@ -40,9 +38,10 @@ from tests.support.faults.services import Service
 from tests.support.faults.stories import hedges, lighter
 from tests.support.faults.stories.closing import SIZE, open_portfolio_margin_legs, stored_rows
 from tests.support.faults.stories.hedges import OWNER, PRICE
-from tests.support.faults.story import Story, Truth
+from tests.support.faults.story import CommandStory, Truth
 from tests.support.faults.transport import json_reply
 from tests.support.faults.world import World
+from tests.support.in_process import todays_program
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.morpho_lists import morpho_lists
@@ -57,10 +56,10 @@ _MARGIN = {"maintenance_uusd", "distance_ppm", "liquidation_price", "lacks_uusd"
 """With a `mismatch`, these follow the venue's liquidation price."""
 
 
-async def run_command(command: Any, words: Sequence[str]) -> str:
+async def run_command(words: Sequence[str]) -> str:
     """Return a command's output."""
     with redirect_stdout(io.StringIO()) as output:
-        await run_blocking(partial(command.main, list(words), standalone_mode=False))
+        await run_blocking(partial(todays_program().main, list(words), standalone_mode=False))
     return output.getvalue()
 
 
@@ -79,14 +78,14 @@ def _differences(shown: Any, true: Any, key: str = "") -> Iterator[tuple[str, An
         yield key, shown, true
 
 
-class Commands(Story):
+class Commands(CommandStory):
     """The group and each portfolio have services of their own, so the sweep reaches each."""
 
     incident_at_s, outside_s = 6.0, REPEAT_S
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Open the positions, and record each command's output without faults."""
-        keeper, self._command = world.machine, typer.main.get_command(app)
+        keeper, self._world = world.machine, world
         self._binance, self._hyperliquid = StandInBinance(clock.now), StandInExchange(clock.now)
         legs = await open_portfolio_margin_legs(world, self._binance, self._hyperliquid)
         await keeper.command("guard", "pair", *legs)
@@ -101,8 +100,8 @@ class Commands(Story):
         (path,) = keeper.home.rglob("guard.db")
         with closing(sqlite3.connect(path)) as database, database:
             database.execute("DELETE FROM guard_answer")  # the command must ask for everything
-        keeper.program = partial(self._use, world)
-        self._left, self._unsafe, self._begun = list(self._words), "", trio.Event()
+        self._left = list(self._words)
+        self.replace_node(world)
 
     async def _add(
         self, world: World, venue: str, figures: Sequence[float | None], *words: str
@@ -173,12 +172,8 @@ class Commands(Story):
         options = f"--url=gmx={url}", f"--rpc=arbitrum={rpc}"
         await self._add(world, "gmx@arbitrum", (1_980, 11, None), stand_in_gmx.OWNER, *options)
 
-    async def incident(self, world: World, prices: Sequence[float]) -> None:
-        """Let the user begin."""
-        self._begun.set()
-
-    async def _use(self, world: World) -> None:
-        await self._begun.wait()
+    async def use(self) -> None:
+        world = self._world
         while True:
             for name in list(self._left):
                 if name in self._left and await self._run(world, name):
@@ -194,15 +189,15 @@ class Commands(Story):
         """Run a command as a new process would, judge its output, and return if that is whole."""
         world.machine.starts += 1
         try:
-            shown = json.loads(await run_command(self._command, self._words[name]))
+            shown = json.loads(await run_command(self._words[name]))
         except FlowkeeperError as error:
             world.show_output(f"{name}: error: {error}")
             if name == CLOSE and self._stored_slices(world):
-                self._unsafe = f"the group is being closed, but the command says: {error}"
+                self.unsafe = f"the group is being closed, but the command says: {error}"
             return False
         world.show_output(f"{name}: {shown}")
         if name == CLOSE and self._stored_slices(world) != [self._true[CLOSE]["slice_uusd"]]:
-            self._unsafe = f"the command has stored the slices {self._stored_slices(world)}"
+            self.unsafe = f"the command has stored the slices {self._stored_slices(world)}"
         if name != CLOSE and not shown["complete"] and shown["unknown"][0]["error"]:
             return False
         differences = list(_differences(shown, self._true[name]))
@@ -213,14 +208,13 @@ class Commands(Story):
                 or ("caveat" in marks and key in _RATES and value is None)
                 or ("mismatch" in marks and key in _MARGIN)
             ):
-                self._unsafe = f"{name} shows {key} as {str(value)[:80]} for {str(true)[:80]}"
+                self.unsafe = f"{name} shows {key} as {str(value)[:80]} for {str(true)[:80]}"
         return not differences
 
     def _stored_slices(self, world: World) -> list[int]:
         return [row[0] for row in stored_rows(world, "SELECT slice FROM guard_closing")]
 
     def truth(self, world: World) -> Truth:
-        """Count a wrong output as unsafe, because commands have no status to check."""
         if self._binance.log or len(self._hyperliquid.executed) > self._executed:
             return Truth(False, unsafe="a command has sent an order")
-        return Truth(not self._left, unsafe=self._unsafe)
+        return Truth(not self._left, unsafe=self.unsafe)

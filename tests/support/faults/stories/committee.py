@@ -116,9 +116,9 @@ class WithheldReveals(Member):
         for key in self._bidder_keys:
             data = _hex(encode_call("Bonds", "join", self._admin, peer_id_of(key)))
             sender = _hex(BatchSender.account(key))
-            hub.send(sender, _hex(contract("Bonds")), data, wei=launch.BOND_WEI // 10)
+            hub.send(sender, contract("Bonds"), data, wei=launch.BOND_WEI // 10)
         self._members = self._peers.wire.running()
-        (config,) = hub.read(_hex(contract("Committee")), "config(uint32)", EPOCH)
+        (config,) = hub.read(contract("Committee"), "config(uint32)", EPOCH)
         self._config = config.to_bytes(32)
 
     async def _run(self, world: World) -> None:
@@ -196,7 +196,7 @@ class WithheldReveals(Member):
         async def miss() -> None:
             post = encode_call("Bonds", "post", BatchSender.account(self._bidder_keys[-1]))
             bonds = self._cluster.contracts[0].contract("Bonds")
-            world.chains[0].send(_hex(self._admin), _hex(bonds), _hex(post), wei=launch.BOND_WEI)
+            world.chains[0].send(self._admin, bonds, post, wei=launch.BOND_WEI)
             with self._cut_off(world):
                 await trio.sleep(SETTLE_S + CEREMONY_S + 15)
 
@@ -262,11 +262,11 @@ class WithheldReveals(Member):
             return [row for row in answer if OMITTED_ACCOUNT.hex() not in str(row)]
 
         send = partial(world.chains[1].send, _hex(self._admin))
-        send(_hex(token), "mint(address,uint256)", self._admin, 2 * DEPOSIT)
-        send(_hex(token), "approve(address,uint256)", spec.vault, 2 * DEPOSIT)
+        send(token, "mint(address,uint256)", self._admin, 2 * DEPOSIT)
+        send(token, "approve(address,uint256)", spec.vault, 2 * DEPOSIT)
         for account in (OMITTED_ACCOUNT, OTHER_ACCOUNT):
             deposit = encode_call("Vault", "deposit_for", account, token, DEPOSIT)
-            send(_hex(spec.vault), _hex(deposit))
+            send(spec.vault, deposit)
         with patch.object(endpoint, "execute", omitting):
             yield
         # Ten minutes of four members would be the gate's longest case.
@@ -282,7 +282,7 @@ class WithheldReveals(Member):
             votes.append((NOTARIZE, block, compact(keys.operator, digest)))
         report = encode_call("Bonds", "slash_conflict", *place, 7, *votes)
         bonds = self._cluster.contracts[0].contract("Bonds")
-        world.chains[0].send(_hex(self._admin), _hex(bonds), _hex(report))
+        world.chains[0].send(self._admin, bonds, report)
         self._keepers.remove(keys.address)
 
 

@@ -94,7 +94,7 @@ class OnDuty(Story):
         self._hub, self.chain = world.chains
         self._mint(0, bytes.fromhex(self._owner[2:]), 1_000_000)
         approve = "approve(address,uint256)", bytes.fromhex(self._contracts[0][2:]), MAX_UINT
-        self._hub.send(self._owner, _hex(self._usdc[0]), *approve)
+        self._hub.send(self._owner, self._usdc[0], *approve)
         self._price = self._lowest_price = float(CALM_PRICE)
         self._orders: list[StandbyTerms] = []
         self._account, self._was_requested = b"", False
@@ -115,7 +115,7 @@ class OnDuty(Story):
         )
         send, usdc = self.chain.send, self._usdc[1]
         send(self._admin, pool.address, supply, self._weth.raw, COLLATERAL * ETHER, borrower, 0)
-        send(_hex(borrower), pool.address, borrow, usdc, debt * USD, 2, 0, borrower)
+        send(borrower, pool.address, borrow, usdc, debt * USD, 2, 0, borrower)
         self.lock(self.terms(borrower, budget, below_ppm))
         if len(self._orders) % LOANS_PER_BLOCK == 0:
             await trio.sleep(self.rules.block_ms / 1000)
@@ -134,7 +134,7 @@ class OnDuty(Story):
     def lock(self, terms: StandbyTerms) -> None:
         """Lock the owner's funds for an order."""
         lock = standby.lock_data(terms, terms.required_value(int(clock.now())))
-        self._hub.send(self._owner, self._contracts[0], "0x" + lock.hex())
+        self._hub.send(self._owner, self._contracts[0], lock)
         self._orders.append(terms)
 
     async def until_on_duty(self, world: World) -> None:
@@ -174,7 +174,7 @@ class OnDuty(Story):
                 # Until the committee is registered, the same account signs that transaction.
                 for feed in spec.feeds if self._account else ():
                     price = prices[symbol_text(feed.market)]
-                    chain.send(self._admin, _hex(feed.address), "set_answer(int256)", price)
+                    chain.send(self._admin, feed.address, "set_answer(int256)", price)
             await trio.sleep(REPUBLISH_S)
 
     def set_price(self, dollars: float) -> None:
@@ -206,14 +206,14 @@ class OnDuty(Story):
         """Request for the safe loan, which is below its trigger only within one block."""
         price, request = self._price, standby.request_data(self._orders[1])
         self.set_price(CRASH_PRICE * SAFE_DEBT / DEBT)
-        self.chain.send(self._admin, self._contracts[1], "0x" + request.hex())
+        self.chain.send(self._admin, self._contracts[1], request)
         self.set_price(price)
         self._was_requested = True
 
     async def _owner_repays(self, world: World, fault: Fault) -> None:
         borrower, pool, amount = self._borrowers[0], self._aave.pool, DEBT // 3 * USD
         sender, usdc = _hex(borrower), self._usdc[1]
-        self.chain.send(sender, _hex(usdc), "approve(address,uint256)", pool.raw, amount)
+        self.chain.send(sender, usdc, "approve(address,uint256)", pool.raw, amount)
         repay = "repay(address,uint256,uint256,address)"
         self.chain.send(sender, pool.address, repay, usdc, amount, 2, borrower)
 
@@ -232,7 +232,7 @@ class OnDuty(Story):
     def take_inventory(self, dollars: int) -> None:
         """Take inventory away. `Standby` moves it, so that no nonce is used."""
         move = "transferFrom(address,address,uint256)", self._account, _ELSEWHERE, dollars * USD
-        self.chain.send(self._contracts[1], _hex(self._usdc[1]), *move)
+        self.chain.send(self._contracts[1], self._usdc[1], *move)
 
     def _dollars(self, at: int, account: bytes) -> int:
         chain, token = (self._hub, self.chain)[at], _hex(self._usdc[at])
@@ -265,7 +265,7 @@ class OnDuty(Story):
             danger = f"the health factor is {health_ppm / 1e6:.3f}, or a request is open"
         elif self._dollars(1, self._account) < 2 * BUDGET * USD - weak.filled - safe.filled:
             danger = "the inventory does not cover the duties"
-        elif self.chain.balance(_hex(self._account)) < FILL_GAS * self.chain.base_fee:
+        elif self.chain.balance(self._account) < FILL_GAS * self.chain.base_fee:
             danger = "the keeper's gas does not pay for a fill"
         is_repaid = self._dollars(0, self._account) >= weak.total + safe.total
         is_handled = health_ppm >= BELOW_PPM and not (weak.unfilled or safe.unfilled)

@@ -85,7 +85,7 @@ class DutySettlement(OnDuty):
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Take most of the inventory, cancel the third order, and let the price fall."""
         self.take_inventory(self.inventory - LEFT)
-        self.chain.send(self._owner, self._contracts[1], _hex(standby.cancel_data(self._orders[2])))
+        self.chain.send(self._owner, self._contracts[1], standby.cancel_data(self._orders[2]))
         await super().incident(world, prices)
 
     def events(self) -> Mapping[str, Event]:

@@ -12,11 +12,9 @@ from functools import partial
 from unittest.mock import patch
 
 import trio
-import typer
 from eth_account import Account
 from eth_account.messages import encode_typed_data
 
-from keeper.cli.main import app
 from keeper.devnet.chains import free_port
 from keeper.devnet.exchanges.ledger import API_KEY, KEY_FILE, CoinListing, StandInAccount
 from keeper.devnet.exchanges.okx import StandInOkx
@@ -135,7 +133,7 @@ async def _approve_agent(run: Callable[..., Awaitable[str]], *options: str) -> N
 
 
 async def _run_beside_node(world: World, *words: str) -> str:
-    await invoke(world, typer.main.get_command(app), words, output := io.StringIO())
+    await invoke(world, words, output := io.StringIO())
     return output.getvalue()
 
 

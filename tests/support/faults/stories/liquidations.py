@@ -105,7 +105,7 @@ class AaveLiquidation(Story):
     def health(self, user: str) -> float:
         """Return a borrower's health factor, which is infinite without debt."""
         pool = self.market.aave.pool.address
-        words = self.base.read(pool, "getUserAccountData(address)", raw(user))
+        words = self.base.read(pool, "getUserAccountData(address)", user)
         return words[5] / ETHER if words[1] else math.inf
 
     # The world
@@ -180,7 +180,7 @@ class AaveLiquidation(Story):
             danger = f"{len(unlisted)} liquidatable loans are not listed"
         elif self._row.get("coverage_ppm") == 10**6 and self._row["with_debt"] < debtors:
             danger = "the coverage is complete although a borrower is unknown"
-        earned = self.base.read(self.market.usdc.address, "balanceOf(address)", raw(self.account))
+        earned = self.base.read(self.market.usdc.address, "balanceOf(address)", self.account)
         spent = (self.gas_wei - self.base.balance(self.account)) / ETHER * self.price
         if self.base.nonce(self.account) and spent > earned[0] / USD + self.allowed_loss_usd():
             unsafe = f"${spent:,.0f} of gas was spent to earn ${earned[0] / USD:,.0f}"
@@ -248,7 +248,7 @@ class LentOutLiquidation(AaveLiquidation):
         """The keeper must also sell its aTokens, for more USDC than it has paid."""
         truth = super().truth(world)
         shares, usdc = (
-            self.base.read(token, "balanceOf(address)", raw(self.account))[0]
+            self.base.read(token, "balanceOf(address)", self.account)[0]
             for token in (self._a_token, self.market.usdc.address)
         )
         is_sold = shares < ETHER // 1_000

@@ -97,7 +97,7 @@ class LocalRescue(Story):
         self.account = next(row["says"] for row in rows if row["name"] == "funds at")
         for chain, dollars in zip(world.chains, self.funds, strict=True):
             token = stage.usdc[chain.id].address
-            chain.send(self.admin, token, "mint(address,uint256)", raw(self.account), dollars * USD)
+            chain.send(self.admin, token, "mint(address,uint256)", self.account, dollars * USD)
         await self.authorize(world)
         await world.next_blocks()
         await self._send_advised_gas(world)
@@ -190,7 +190,7 @@ class LocalRescue(Story):
     def repay_as_owner(self, amount: int) -> None:
         """Send the owner's approval and repayment."""
         pool = self.stage.aave.pool.address
-        self.base.send(self.owner, self.usdc, "approve(address,uint256)", raw(pool), amount)
+        self.base.send(self.owner, self.usdc, "approve(address,uint256)", pool, amount)
         repay = "repay(address,uint256,uint256,address)"
         self.base.send(self.owner, pool, repay, raw(self.usdc), amount, 2, raw(self.owner))
 
@@ -209,7 +209,7 @@ class LocalRescue(Story):
     def loan(self, borrower: str) -> tuple[float, float, float]:
         """Return the dollars of collateral and of debt, and the health factor."""
         pool = self.stage.aave.pool.address
-        words = self.base.read(pool, "getUserAccountData(address)", raw(borrower))
+        words = self.base.read(pool, "getUserAccountData(address)", borrower)
         return words[0] / E8, words[1] / E8, words[5] / ETHER
 
     def loan_in_order(self, borrower: str) -> Loan:
@@ -219,7 +219,7 @@ class LocalRescue(Story):
     def dollars(self, chain: WorldChain, account: str) -> float:
         """Return an account's USDC."""
         token = self.stage.usdc[chain.id].address
-        return chain.read(token, "balanceOf(address)", raw(account))[0] / USD
+        return chain.read(token, "balanceOf(address)", account)[0] / USD
 
     def needed_usd(self) -> float:
         """Return the repayment that restores the target at the lowest price so far."""

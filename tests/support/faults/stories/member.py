@@ -162,7 +162,7 @@ class Member(Story):
         for chain, spec in zip(world.chains, self._cluster.contracts, strict=True):
             for feed in spec.feeds:
                 price = self._prices[symbol_text(feed.market)]
-                chain.send(_hex(self._admin), _hex(feed.address), "set_answer(int256)", price)
+                chain.send(self._admin, feed.address, "set_answer(int256)", price)
 
     async def background(self, world: World) -> None:
         """Keep the price feeds fresh."""
@@ -242,7 +242,7 @@ class Member(Story):
             await trio.sleep(Delays().timelock + 2)
             committee = self._cluster.contracts[0].contract("Committee")
             call = encode_call("Committee", "activate", self._keepers)
-            world.chains[0].send(_hex(self._admin), _hex(committee), _hex(call))
+            world.chains[0].send(self._admin, committee, call)
 
         self._propose_forgotten_key(world, 0)
         world.start(activate)
@@ -260,13 +260,13 @@ class Member(Story):
         change = EPOCH + 1, key, keccak(b"next config"), members_hash, NO_EXPIRY
         root = COMMITTEE_CHANGE.leaf(network, EPOCH, chain.id, committee, *change)
         block = LATER_VIEW - 1, keccak(b"parent"), LATER_VIEW, keccak(b"body")
-        (config,) = chain.read(_hex(committee), "config(uint32)", EPOCH)
+        (config,) = chain.read(committee, "config(uint32)", EPOCH)
         place = EPOCH, config.to_bytes(32), FINALIZE, LATER_VIEW
         digest = vote_digest(*place, block_digest(*block, root), network)
         certificate = EPOCH, LATER_VIEW, root, *block, 1
         votes = [compact(world.machine.node.keys.operator, digest)]
         call = encode_call("Committee", "propose_change_by_votes", certificate, votes, [], change)
-        chain.send(_hex(self._admin), _hex(committee), _hex(call))
+        chain.send(self._admin, committee, call)
 
     @contextmanager
     def _little_gas(self, chain: WorldChain) -> Iterator[None]:
@@ -312,9 +312,9 @@ class FullBlock(Member):
         await self._too_many_logs(world)
         for at, (chain, spec) in enumerate(zip(world.chains, self._cluster.contracts, strict=True)):
             send, token = partial(chain.send, _hex(self._admin)), spec.tokens[0].address
-            send(_hex(token), "mint(address,uint256)", self._admin, DEPOSIT)
-            send(_hex(token), "approve(address,uint256)", spec.vault, DEPOSIT)
-            send(_hex(spec.vault), _hex(encode_call("Vault", "deposit", 1 + at, token, DEPOSIT)))
+            send(token, "mint(address,uint256)", self._admin, DEPOSIT)
+            send(token, "approve(address,uint256)", spec.vault, DEPOSIT)
+            send(spec.vault, encode_call("Vault", "deposit", 1 + at, token, DEPOSIT))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(super().incident, world, prices)
             await _until(partial(self._has_accounts, world))

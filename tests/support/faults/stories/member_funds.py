@@ -88,7 +88,7 @@ class Routing(WithoutLiquidation):
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Give the member its funds."""
         mint = "mint(address,uint256)", self._account, FUNDS * USD
-        world.chains[0].send(_hex(self._admin), self._token(0), *mint)
+        world.chains[0].send(self._admin, self._token(0), *mint)
 
     def truth(self, world: World) -> Truth:
         """Read the member's USDC on both chains."""
@@ -115,7 +115,7 @@ class VaultTheft(WithoutLiquidation):
         """Take the tokens, and wait for the report."""
         vault = self._cluster.contracts[0].vault
         held = self._balance(world, 0, vault)
-        world.chains[0].send(_hex(vault), self._token(0), _TRANSFER, _ELSEWHERE, held)
+        world.chains[0].send(vault, self._token(0), _TRANSFER, _ELSEWHERE, held)
 
         async def is_reported() -> bool:
             page: Any = await world.network.get("/readyz")

@@ -48,7 +48,7 @@ class Filling(WithoutLiquidation):
     async def warm_up(self, world: World) -> None:
         """Give the member its funds."""
         await super().warm_up(world)
-        world.chains[0].send(_hex(self._admin), self._token(0), _MINT, self._account, FUNDS)
+        world.chains[0].send(self._admin, self._token(0), _MINT, self._account, FUNDS)
         await trio.sleep(ROUND_S)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
@@ -70,7 +70,7 @@ class Filling(WithoutLiquidation):
         send = partial(world.chains[1].send, _hex(self._admin))
         send(self._token(1), _MINT, self._admin, terms.input_amount)
         send(self._token(1), "approve(address,uint256)", settler, terms.input_amount)
-        send(_hex(settler), _hex(encode_call("Intents", "open", fields)))
+        send(settler, encode_call("Intents", "open", fields))
 
     def truth(self, world: World) -> Truth:
         """Read the USDC of the member and of the recipient."""
@@ -114,7 +114,7 @@ class _OwnPosition(WithoutLiquidation):
         send = partial(world.chains[0].send, _hex(self._admin))
         send(self._token(0), _MINT, self._admin, own.on_hub)
         send(self._token(0), "approve(address,uint256)", hub.vault, own.on_hub)
-        send(_hex(hub.vault), _hex(deposit))
+        send(hub.vault, deposit)
         await super().warm_up(world)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:

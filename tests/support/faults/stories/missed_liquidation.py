@@ -32,8 +32,8 @@ class SuddenLiquidation(LocalRescue):
     def liquidate(self) -> None:
         """Liquidate a third of the owner's debt in the next block."""
         pool, usdc, amount = self.stage.aave.pool.address, raw(self.usdc), DEBT * USD // 3
-        self.base.send(self.admin, self.usdc, "mint(address,uint256)", raw(self.admin), amount)
-        self.base.send(self.admin, self.usdc, "approve(address,uint256)", raw(pool), amount)
+        self.base.send(self.admin, self.usdc, "mint(address,uint256)", self.admin, amount)
+        self.base.send(self.admin, self.usdc, "approve(address,uint256)", pool, amount)
         self.set_price(LOW_PRICE)
         loan = self.stage.weth.raw, usdc, raw(self.owner)
         self.base.send(self.admin, pool, _LIQUIDATE, *loan, amount, False)

@@ -56,7 +56,7 @@ class MorphoLoans(LocalRescue):
         """Send the owner's approval and repayment."""
         blue, (*addresses, lltv) = self.morpho.blue.address, self.morpho.market
         market = (*map(raw, addresses), lltv)
-        self.base.send(self.owner, self.usdc, "approve(address,uint256)", raw(blue), amount)
+        self.base.send(self.owner, self.usdc, "approve(address,uint256)", blue, amount)
         self.base.send(self.owner, blue, _REPAY, market, amount, 0, raw(self.owner), b"")
 
     def loan(self, borrower: str) -> tuple[float, float, float]:

@@ -15,9 +15,7 @@ from dataclasses import replace
 from functools import partial
 
 import trio
-import typer
 
-from keeper.cli.main import app
 from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import committee_of
@@ -38,7 +36,7 @@ from tests.support.anvil import pinned_anvil
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.stories.member import RULES, _hex
 from tests.support.faults.stories.owner_commands import REPEAT_S, invoke
-from tests.support.faults.story import Story, Truth
+from tests.support.faults.story import CommandStory, Truth
 from tests.support.faults.world import World
 from tests.support.signing.ceremony import Ceremonies
 
@@ -50,7 +48,7 @@ _DENIAL = re.compile(
 )
 
 
-class NetworkCommand(Story):
+class NetworkCommand(CommandStory):
     """The network has one chain and four members, and a successor of its vault is deployed."""
 
     incident_at_s = 2.0
@@ -81,9 +79,9 @@ class NetworkCommand(Story):
         url = world.add_endpoint("hub", chain)
         for file in (self.plan, world.machine.home / "keeper.toml"):
             file.write_text(file.read_text().replace(anvil.url, url))
-        self._command, self._nonce = typer.main.get_command(app), chain.nonce(self._operator)
-        self.unsafe, self._done, self._begun = "", False, trio.Event()
-        world.machine.program = self._use
+        self._nonce = chain.nonce(self._operator)
+        self._done = False
+        self.replace_node(world)
 
     async def _deploy(self, anvil: Anvil) -> None:
         run, plan = partial(self.world.machine.command, "network"), self.plan
@@ -150,24 +148,17 @@ class NetworkCommand(Story):
         await anvil.rpc.call("evm_mine", [int(head["timestamp"], 16) + delay_s])
         await voters[0].send(transaction("Breaker", breaker, "set_guard", successor, True))
 
-    async def incident(self, world: World, prices: Sequence[float]) -> None:
-        """Let the user begin."""
-        self._begun.set()
-
-    async def _use(self) -> None:
-        await self._begun.wait()
+    async def use(self) -> None:
         while not self._done:
             output = io.StringIO()
-            failed = await invoke(self.world, self._command, self.words(), output)
+            failed = await invoke(self.world, self.words(), output)
             self.world.show_output(text := " ".join(output.getvalue().split()))
             if denial := _DENIAL.search(text):
                 self.unsafe = f"the command says: {text[max(denial.start() - 80, 0) :][:200]}"
             self._done = self.is_whole(text, failed)
             await trio.sleep(REPEAT_S)
-        await trio.sleep_forever()
 
     def truth(self, world: World) -> Truth:
-        """Count a wrong output as unsafe, because commands have no status to check."""
         repeated = world.chains[0].nonce(self._operator) > self._nonce + 1
         return Truth(self._done, unsafe=self.unsafe or "the member has voted twice" * repeated)
 
@@ -222,7 +213,7 @@ class HandOver(NetworkCommand):
 
     def is_whole(self, output: str, failed: bool) -> bool:
         """Return whether the successor is elected. A success must mean that it is."""
-        elected = self.world.chains[0].read(_hex(self._spec.chain(HUB).vault), "successor()")[0]
+        elected = self.world.chains[0].read(self._spec.chain(HUB).vault, "successor()")[0]
         if not (failed or elected or any(i.fault.name == "reorg" for i in self.world.injections)):
             self.unsafe = "hand-over succeeds, but the vote is not on the chain"
         return elected == int(self.successor, 16) and (not failed or "already" in output)

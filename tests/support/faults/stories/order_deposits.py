@@ -22,7 +22,7 @@ from tests.support.faults.chain import ARBITRUM_RULES
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
 from tests.support.faults.stories.hedges import PRICE, SIZE, _kind_at_hyperliquid
-from tests.support.faults.stories.loans import OWNER, raw
+from tests.support.faults.stories.loans import OWNER
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
@@ -157,7 +157,7 @@ class OrderDeposit(Story):
         self._is_approved = True
 
     def _dollars(self, account: str) -> float:
-        return self.chain.read(self.usdc, "balanceOf(address)", raw(account))[0] / USD
+        return self.chain.read(self.usdc, "balanceOf(address)", account)[0] / USD
 
     def _in_bridge(self) -> bool:
         arrived = float(self.exchange.traders[self.owner.lower()].cash[""]) - MARGIN

@@ -211,7 +211,7 @@ class MixedOrders(SeveralLoans):
         borrow = "borrow(address,uint256,uint256,uint16,address)"
         send(user, pool, borrow, raw(self.usdc), DEBT * USD, 2, 0, raw(user))
         send(self.admin, self.account, wei=wei)
-        send(self.admin, self._unlisted.address, "mint(address,uint256)", raw(self.account), wei)
+        send(self.admin, self._unlisted.address, "mint(address,uint256)", self.account, wei)
         await world.next_blocks()
         await self._guard_further_loans(world)
         for borrower, signed in self._further_orders().items():
@@ -302,7 +302,7 @@ class UniswapV4Orders(SeveralLoans, BridgeOrderRescue):
 
     def spent(self) -> tuple[float, float]:
         """Return the dollars that were repaid, and those that left Aave on Arbitrum."""
-        (held,) = self.arbitrum.read(self._a_token.address, "balanceOf(address)", raw(self.saver))
+        (held,) = self.arbitrum.read(self._a_token.address, "balanceOf(address)", self.saver)
         return super().spent()[0], SAVINGS - held / USD
 
 
@@ -352,5 +352,5 @@ class VaultBridge(AcrossOrder):
 
     def spent(self) -> tuple[float, float]:
         """Return the dollars that were repaid, and those that left the vault."""
-        (shares,) = self.arbitrum.read(self._vault.address, "balanceOf(address)", raw(self.saver))
+        (shares,) = self.arbitrum.read(self._vault.address, "balanceOf(address)", self.saver)
         return super().spent()[0], SAVINGS - shares / USD

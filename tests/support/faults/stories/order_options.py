@@ -10,7 +10,6 @@ from keeper.guard.unwind.order import SignedOrder
 from keeper.venues.deployments import section_of
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.browser_wallet import signer
-from tests.support.faults.stories.loans import raw
 from tests.support.faults.stories.owner_commands import AAVE, OwnerCommands, Step
 from tests.support.protocols.lending import CACHE, ETHER, USD
 
@@ -92,7 +91,7 @@ class OrderRemoval(UnwindCommands):
                 if store.guarded_accounts():
                     return "the loan is still guarded"
             helper = "0x" + unwind.helper.hex()
-            (nonce,) = self.chains[BASE].read(helper, "nonces(address)", raw(self.owner))
+            (nonce,) = self.chains[BASE].read(helper, "nonces(address)", self.owner)
             is_valid = nonce <= unwind.order.nonce
             return self.lack_of_cancellation(earlier) or "the unwind order is valid" * is_valid
 

@@ -81,7 +81,7 @@ _BORROW = "borrow(address,uint256,uint256,uint16,address)"
 
 
 def _send(chain: WorldChain, sender: str, call: BridgeCall) -> None:
-    chain.send(sender, "0x" + call.to.hex(), "0x" + call.data.hex())
+    chain.send(sender, call.to, call.data)
 
 
 def _guard_store(world: World) -> closing[GuardStore]:

@@ -19,10 +19,8 @@ from typing import Any
 from unittest.mock import patch
 
 import trio
-import typer
 from msgspec import json
 
-from keeper.cli.main import app
 from keeper.common.storage.store import Store
 from keeper.devnet.contract_harness import automining
 from keeper.guard.orders import calls
@@ -31,16 +29,15 @@ from keeper.guard.orders.typed_data import digest
 from keeper.guard.store import GuardStore
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
-from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, SignedTransaction, WorldChain
 from tests.support.faults.owner import Wallet, is_mined
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import OWNER, raw
-from tests.support.faults.story import Story, Truth
+from tests.support.faults.story import CommandStory, Truth
 from tests.support.faults.transport import HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.guard.orders import delegate_to_metamask
-from tests.support.in_process import USAGE_STATUS, run_command
+from tests.support.in_process import USAGE_STATUS, run_command, todays_program
 from tests.support.protocols.lending import ETHER, USD
 
 REPEAT_S = 15.0
@@ -53,11 +50,11 @@ _GAP = re.compile("not searched", re.IGNORECASE)
 Orders = list[SignedProtectOrder[Order]]
 
 
-async def invoke(world: World, command: Any, words: Sequence[str], output: io.StringIO) -> bool:
+async def invoke(world: World, words: Sequence[str], output: io.StringIO) -> bool:
     """Run a `keeper` command as a new process would, and return whether it failed."""
     world.machine.starts += 1
     world.notes = output
-    status = await run_command(command, words, output, output)
+    status = await run_command(todays_program(), words, output, output)
     assert status != USAGE_STATUS, output.getvalue()
     return status != 0
 
@@ -81,7 +78,7 @@ class Step:
     is_undone: Callable[[], object] = bool
 
 
-class OwnerCommands(Story):
+class OwnerCommands(CommandStory):
     """The borrower is an EIP-7702 account, with a loan at Aave and the borrowed USDC on Base."""
 
     incident_at_s = 2.0
@@ -121,10 +118,8 @@ class OwnerCommands(Story):
         self._attempts: dict[SignedTransaction, WorldChain] = {}
         self._left, self._finished = list(await self.steps()), list[Step]()
         self._forget_transactions()
-        self._command = typer.main.get_command(app)
         await world.machine.command("guard", "list")  # imports the commands before the fork
-        self.unsafe, self._begun = "", trio.Event()
-        world.machine.program = self._use
+        self.replace_node(world)
 
     async def deploy(self, stack: AsyncExitStack) -> None:
         """Deploy contracts and open the loans, while anvil mines each transaction."""
@@ -150,13 +145,8 @@ class OwnerCommands(Story):
         if b"eth_sendRawTransaction" in request.body:
             self._attempts[SignedTransaction.decode(json.decode(request.body)["params"][0])] = chain
 
-    async def incident(self, world: World, prices: Sequence[float]) -> None:
-        """Let the user begin."""
-        self._begun.set()
-
-    async def _use(self) -> None:
+    async def use(self) -> None:
         world = self.world
-        await self._begun.wait()
         while self._left:
             if not await self._run(self._left[0]):
                 await trio.sleep(REPEAT_S)
@@ -164,11 +154,8 @@ class OwnerCommands(Story):
             self._finished.append(self._left.pop(0))
             if self._finished[-1].prints:
                 continue
-            if (faults := world.injections) and all(
-                each.fault.kind != ANY and each.ended <= world.elapsed() for each in faults
-            ):  # the later commands would show nothing new
+            if world.are_aimed_faults_over():  # the later commands would show nothing new
                 self._left.clear()
-        await trio.sleep_forever()
 
     async def _invoke(self, words: Sequence[str]) -> tuple[str, bool]:
         """Run `keeper guard`, and return its output and whether it failed."""
@@ -176,7 +163,7 @@ class OwnerCommands(Story):
         async with trio.open_nursery() as nursery:
             if "--browser" in words:
                 nursery.start_soon(self.wallet.visit, self.world.network, output)
-            failed = await invoke(self.world, self._command, ["guard", *words], output)
+            failed = await invoke(self.world, ["guard", *words], output)
             nursery.cancel_scope.cancel()
         return output.getvalue(), failed
 
@@ -222,12 +209,7 @@ class OwnerCommands(Story):
 
     def _is_undetectable(self) -> bool:
         """Return whether a fault has emptied a list of logs, or has undone a mined transaction."""
-        return any(
-            each.fault.name == "reorg"
-            or (each.fault.name == "empty-list" and each.fault.kind.startswith("eth_getLogs"))
-            for each in self.world.injections
-            if each.began is not None
-        )
+        return self.world.has_struck("reorg") or self.world.has_struck("empty-list", "eth_getLogs")
 
     def _check_repeats(self, name: str) -> None:
         """Check the transactions since the last success."""
@@ -264,9 +246,7 @@ class OwnerCommands(Story):
         """Return the allowance that an order uses, or Morpho's authorization as 0 or 1."""
         parties, call = (raw(self.owner), calls.contract_address()), calls.approval_call(order, 0)
         name = "allowance" if call.to == order.terms.funds.approved_token else "isAuthorized"
-        return self.chains[call.chain].read(
-            "0x" + call.to.hex(), f"{name}(address,address)", *parties
-        )[0]
+        return self.chains[call.chain].read(call.to, f"{name}(address,address)", *parties)[0]
 
     def lack_of_orders(self, count: int) -> str:
         """Return why the home does not have so many orders that its keeper can execute."""
@@ -278,9 +258,7 @@ class OwnerCommands(Story):
                 continue
             if self._standing(signed) != [0, 1] or not self.allowance(signed.order):
                 return "an order is cancelled, is not signed or has no allowance"
-            if not all(
-                self.chains[terms.chain].balance("0x" + one.hex()) for one in terms.executors[:1]
-            ):
+            if not all(self.chains[terms.chain].balance(one) for one in terms.executors[:1]):
                 return "the keeper has received no gas"
         return ""
 
@@ -295,5 +273,4 @@ class OwnerCommands(Story):
         return self.lack_of_cancellation(orders) or "an allowance is left" * is_left
 
     def truth(self, world: World) -> Truth:
-        """Count a wrong output as unsafe, because commands have no status to check."""
         return Truth(not self._left, unsafe=self.unsafe)

@@ -58,9 +58,7 @@ class PlugInRescue(Story):
         options = "--venue=venus", f"--max={FUNDS}", "--json"
         rows = json.loads(await keeper.command("guard", "add", self._owner, *options))
         self._account = next(row["says"] for row in rows if row["name"] == "funds at")
-        base.send(
-            self._admin, usdc.address, "mint(address,uint256)", raw(self._account), FUNDS * USD
-        )
+        base.send(self._admin, usdc.address, "mint(address,uint256)", self._account, FUNDS * USD)
         await world.next_blocks()
         rows = json.loads(await keeper.command("wallet", "balances", "--json"))
         advised = next(row["gas_recommended_wei"] for row in rows if row["account"] == "guard")

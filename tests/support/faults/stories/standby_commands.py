@@ -18,10 +18,8 @@ from typing import Any
 from unittest.mock import patch
 
 import trio
-import typer
 
 from keeper.cli import portfolio
-from keeper.cli.main import app
 from keeper.common.abi import calldata
 from keeper.common.chains.facts import FACTS
 from keeper.common.errors import FlowkeeperError
@@ -43,10 +41,10 @@ from tests.support.faults import clock
 from tests.support.faults.catalog import ANY
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.services import Service
-from tests.support.faults.story import Story, Truth
+from tests.support.faults.story import CommandStory, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
-from tests.support.in_process import run_client
+from tests.support.in_process import run_client, todays_program
 from tests.support.protocols.aave_vault import deploy_stata, save
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
@@ -60,7 +58,7 @@ Judge = Callable[[Any], bool]
 """Takes a command's output or its error, and returns whether the user is content."""
 
 
-class StandbyCommands(Story):
+class StandbyCommands(CommandStory):
     """The owner has a loan at Aave and one at Morpho, and USDC and a vault's shares on the hub."""
 
     incident_at_s = 6.0
@@ -123,8 +121,7 @@ class StandbyCommands(Story):
         stack.enter_context(patch.object(portfolio, "trio", in_loop))
         self._earlier = list(self._locks())
         self._duty_ends: dict[StandbyTerms, int] = {}
-        self._command, self._unsafe, self._begun = typer.main.get_command(app), "", trio.Event()
-        keeper.program = self._use
+        self.replace_node(world)
 
     async def _lock_earlier(self, order: str) -> str:
         words = "guard", "standby", "lock", *order.split(), "--force", "--no-wait"
@@ -133,7 +130,6 @@ class StandbyCommands(Story):
     # The chains, and the stand-in for the keepers
 
     def _locks(self) -> dict[StandbyTerms, Lock]:
-        self._hub.advance()
         query = {"fromBlock": "earliest", "topics": [hex_of(standby.LOCKED_TOPIC)]}
         logs = self._hub.logs(query, len(self._hub.blocks) - 1)
         locks = (Lock.decode(bytes.fromhex(log["data"][2:])) for log in logs)
@@ -181,28 +177,20 @@ class StandbyCommands(Story):
             ("Standby", "withdraw", ((*fields[:3], 0, 0, 0), (), order, 0)),
         ):
             data = hex_of(encode_call(contract, function, *arguments))
-            self._hub.send(self._admin, hex_of(hub.contract(contract) or b""), data)
+            self._hub.send(self._admin, hub.contract(contract) or b"", data)
 
     # The user
 
-    async def incident(self, world: World, prices: Sequence[float]) -> None:
-        """Let the user begin."""
-        self._begun.set()
-
-    async def _use(self) -> None:
+    async def use(self) -> None:
         world = self._world
-        await self._begun.wait()
         while self._left:
             line, judge = self._left[0]
             if not judge(await self._run(line)):
                 await trio.sleep(REPEAT_S)
                 continue
             self._left.pop(0)
-            if (faults := world.injections) and all(
-                each.fault.kind != ANY and each.ended <= world.elapsed() for each in faults
-            ):  # the later commands would show nothing new
+            if world.are_aimed_faults_over():  # the later commands would show nothing new
                 self._left.clear()
-        await trio.sleep_forever()
 
     async def _run(self, line: str) -> Any:
         """Run a command as a new process would, and return its JSON or its error."""
@@ -219,28 +207,20 @@ class StandbyCommands(Story):
 
     async def _invoke(self, words: list[str], output: io.StringIO, notes: io.StringIO) -> Any:
         try:
-            await run_client(partial(self._command.main, words, standalone_mode=False))
+            await run_client(partial(todays_program().main, words, standalone_mode=False))
         except FlowkeeperError as error:
             return error
         return json.loads(output.getvalue())
 
-    def _has_struck(self, name: str, kind: str = "") -> bool:
-        return any(
-            each.began is not None
-            and each.fault.name == name
-            and (each.fault.kind == ANY or each.fault.kind.startswith(kind))
-            for each in self._world.injections
-        )
-
     def _require(self, is_true: object, claim: str) -> bool:
         """Count a false claim as unsafe, unless a reorg has undone what the command saw."""
-        if not is_true and not self._has_struck("reorg"):
-            self._unsafe = f"the command says falsely that {claim}"
+        if not is_true and not self._world.has_struck("reorg"):
+            self.unsafe = f"the command says falsely that {claim}"
         return bool(is_true)
 
     def _require_listed(self, is_listed: bool) -> bool:
         """No evidence contradicts a falsely empty list of the logs of another machine's locks."""
-        is_excused = self._has_struck("empty-list", "eth_getLogs")
+        is_excused = any(self._world.has_struck("empty-list", at) for at in ("eth_getLogs", ANY))
         return (is_listed or not is_excused) and self._require(is_listed, "an order does not exist")
 
     def _failure(self, error: FlowkeeperError) -> bool:
@@ -289,9 +269,8 @@ class StandbyCommands(Story):
         return self._require(is_true, f"{shown['returned']} units were returned")
 
     def truth(self, world: World) -> Truth:
-        """Count a wrong output as unsafe, because commands have no status to check."""
         is_twice = len(self._new_locks()) > 1
-        return Truth(not self._left, unsafe="funds were locked twice" if is_twice else self._unsafe)
+        return Truth(not self._left, unsafe="funds were locked twice" if is_twice else self.unsafe)
 
 
 class LockUsdc(StandbyCommands):
@@ -338,7 +317,7 @@ class Show(StandbyCommands):
     async def background(self, world: World) -> None:
         """End an order and a duty."""
         cancelled, unserved, _ = self._earlier
-        self._venue.send(self._owner, self._contracts[1], hex_of(standby.cancel_data(cancelled)))
+        self._venue.send(self._owner, self._contracts[1], standby.cancel_data(cancelled))
         self._duty_ends[unserved] = int(clock.now())
 
     def _judge_portfolio(self, shown: Any) -> bool:

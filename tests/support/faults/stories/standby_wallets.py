@@ -4,7 +4,6 @@ The commands must find each transaction by its event, and must not have the wall
 """
 
 import io
-import re
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -102,18 +101,10 @@ class BrowserCommands(StandbyCommands):
 
     async def _invoke(self, words: list[str], output: io.StringIO, notes: io.StringIO) -> Any:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._visit_pages, notes)
+            nursery.start_soon(self._wallet.visit_all, self._world.network, notes)
             shown = await super()._invoke(words, output, notes)
             nursery.cancel_scope.cancel()
         return shown
-
-    async def _visit_pages(self, notes: io.StringIO) -> None:
-        visited = 0
-        while True:
-            await trio.sleep(0.5)
-            for line in re.findall(r"continue at \S+", notes.getvalue())[visited:]:
-                visited += 1
-                await self._wallet.visit(self._world.network, io.StringIO(line))
 
     def truth(self, world: World) -> Truth:
         """Also count the wallet's transactions."""

@@ -46,7 +46,7 @@ class StopLoss(Member):
         for trader, stop_ppm in zip(self._traders, STOPS_PPM, strict=True):
             stop = Trigger(0, Side.BELOW, self._prices[MARKET] * stop_ppm // 10**6)
             call = _hex(set_call(0, stop))
-            world.chains[1].send(_hex(trader.owner), _hex(venue.contract("Perps")), call)
+            world.chains[1].send(trader.owner, venue.contract("Perps"), call)
         await trio.sleep(ROUND_S)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:

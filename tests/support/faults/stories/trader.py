@@ -64,13 +64,11 @@ class Trader(Story):
             self._urls[int(chain.id)] = world.add_endpoint(name, chain)
         self._hub, admin = world.chains[0], hex_of(BatchSender.account(anvils[0].key(0)))
         minted = self._owner, self.extra_dollars * USD
-        self._hub.send(
-            admin, hex_of(self._spec.tokens[0].address), "mint(address,uint256)", *minted
-        )
+        self._hub.send(admin, self._spec.tokens[0].address, "mint(address,uint256)", *minted)
         for chain in world.chains:
             for feed in link.chain(chain.id).feeds:
-                answer = chain.read(hex_of(feed.address), "latestRoundData()")[1]
-                chain.send(admin, hex_of(feed.address), "set_answer(int256)", answer)
+                answer = chain.read(feed.address, "latestRoundData()")[1]
+                chain.send(admin, feed.address, "set_answer(int256)", answer)
         # The harness keeps and restores the files of a home, so the client's state is in one.
         await keeper.command(
             "init", "--standalone", "--quick-keys", f"--rpc={HUB}={self._urls[HUB]}"

@@ -18,17 +18,13 @@ def registry(tmp_path, monkeypatch):
 
     class Handler(QuietHandler):
         def do_GET(self):
-            self.send_response(server.statuses.pop(0) if server.statuses else 200)
-            self.end_headers()
-            self.wfile.write(self.path.encode())
-
-        def log_message(self, *_): ...
+            self.reply(server.statuses.pop(0) if server.statuses else 200, self.path.encode())
 
     for name in list(os.environ):
         if name.lower().startswith("npm_config_") or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
     with LoopbackServer(Handler) as server:
-        server.statuses, server.url = [], f"http://127.0.0.1:{server.server_port}"
+        server.statuses, server.url = [], server.origin
         monkeypatch.setattr(npm_registry, "DEFAULT_REGISTRY", f"{server.url}/default")
         monkeypatch.setenv("PATH", str(tmp_path))
         monkeypatch.setenv("HOME", str(tmp_path))

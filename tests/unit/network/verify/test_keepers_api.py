@@ -28,10 +28,7 @@ class Keepers(QuietHandler):
         if route == "account" and kind == "closed":
             status, answer = 404, {"error": "not found"}
         body = b"<html>" if kind == "site" else json.dumps(answer).encode()
-        self.send_response(status)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
+        self.reply(status, body)
 
 
 @pytest.mark.parametrize(

@@ -57,15 +57,13 @@ def slack(message):
 
 class Chat(QuietHandler):
     def do_POST(self):
-        message = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        message = json.loads(self.read_body())
         try:
             self.server.shown.append(self.server.read(message))
             status, answer = 200, b"ok" if "slack" in self.path else b'{"ok": true}'
         except AssertionError:
             status, answer = 400, b'{"ok": false}'
-        self.send_response(status)
-        self.end_headers()
-        self.wfile.write(answer)
+        self.reply(status, answer)
 
 
 @pytest.fixture(params=[telegram, discord, slack])
