@@ -86,7 +86,6 @@ class Browser:
         return str(result)
 
     def click(self, selector: str) -> None:
-        """Click an element."""
         self.run("document.querySelector(arguments[0]).click()", selector)
 
     def wait(self, script: str, *arguments: Any) -> Any:
@@ -100,7 +99,6 @@ class Browser:
         raise AssertionError(f"not true in {TIMEOUT_S:g} s: {script}")
 
     def picture(self, path: Path) -> None:
-        """Write a picture of the whole page."""
         shot = self.cdp("Page.captureScreenshot", captureBeyondViewport=True)
         path.write_bytes(base64.b64decode(shot["data"]))
 

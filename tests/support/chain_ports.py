@@ -155,7 +155,6 @@ class Watcher:
             await self._moved.wait()
 
     async def until(self, kind: type[ChainEvent]) -> ChainEvent:
-        """Wait for an event of a kind."""
         while True:
             first_match = next((event for event in self.events if isinstance(event, kind)), None)
             if first_match is not None:

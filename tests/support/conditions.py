@@ -15,7 +15,6 @@ class Reports:
     current: list[Condition] = field(default_factory=list)
 
     def conditions(self) -> Iterable[Condition]:
-        """Return them."""
         return self.current
 
 

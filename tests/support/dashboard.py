@@ -253,7 +253,6 @@ class DashboardFixture:
         )
 
     def routes(self) -> dict[str, Route]:
-        """Return the routes of the dashboard and of the live page."""
         return self.overview.routes() | self.live_page.routes()
 
     def _open(self, traders: int) -> None:

@@ -27,8 +27,6 @@ class Stamped:
 
 @dataclass
 class LoggedNet(Net):
-    """See the module."""
-
     logs: dict[ChainId, list[Stamped]] = field(default_factory=dict)
     times: dict[Block, int] = field(default_factory=dict)
 

@@ -336,12 +336,10 @@ class Net:
     # --- tokens
 
     def held(self, at: int, actor: str) -> int:
-        """Return an actor's tokens on a chain."""
         env = self.envs[at]
         return int(env.call("DevToken", "balanceOf", env.actor(actor)).value)
 
     def in_contract(self, at: int, name: str) -> int:
-        """Return a contract's tokens on a chain."""
         env = self.envs[at]
         return int(env.call("DevToken", "balanceOf", env.at[name]).value)
 

@@ -19,12 +19,10 @@ class LeafLogs:
 
     @property
     def time(self) -> int:
-        """The head's time."""
         return int(trio.current_time())
 
     @property
     def head(self) -> BlockRef:
-        """The newest block."""
         return self._block(self.time // self.block_s)
 
     def _block(self, number: int) -> BlockRef:
@@ -47,6 +45,5 @@ class LeafLogs:
     async def span(
         self, addresses: object, first: int, last: BlockRef, topics: object
     ) -> tuple[int, list[Log]]:
-        """Return the logs of a range."""
         self.requests += 1
         return last.number, [log for log in self._logs if first <= log.block.number <= last.number]

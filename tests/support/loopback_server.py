@@ -43,7 +43,6 @@ class QuietHandler(BaseHTTPRequestHandler):
     """`close` waits this long for a client that has connected and sends nothing."""
 
     def read_body(self) -> bytes:
-        """Return the request's body."""
         return self.rfile.read(int(self.headers["content-length"]))
 
     def reply(self, status: int, body: bytes = b"", **headers: str) -> None:

@@ -13,11 +13,9 @@ class ManualClock(Clock):
     elapsed_s: float = 0.0
 
     def now(self) -> Instant:
-        """Return the elapsed time."""
         return Instant(self.elapsed_s)
 
     def unix(self) -> UnixTime:
-        """Return the start plus the elapsed time."""
         return UnixTime(self.start_s + self.elapsed_s)
 
 
@@ -28,5 +26,4 @@ class TrioClock(Clock):
     start_s: float = 1_800_000_000.0
 
     def unix(self) -> UnixTime:
-        """Return the start plus trio's time."""
         return UnixTime(self.start_s + self.now())

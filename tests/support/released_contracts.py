@@ -65,7 +65,6 @@ def creation_data(name: str, version: int, *args: object) -> bytes:
 
 
 def released_abi(name: str, version: int) -> tuple[Any, ...]:
-    """Return the ABI of a released contract."""
     return tuple(_released_artifact(name, version)["abi"])
 
 

@@ -35,8 +35,6 @@ GAS = 50_000_000
 
 @dataclass
 class Swift(ContractEnv):
-    """See the module."""
-
     boa_env: Any = None
     id: int = 1
     number: int = 1_000
@@ -114,7 +112,6 @@ class Swift(ContractEnv):
 
     @property
     def chain(self) -> int:
-        """Chain id."""
         return self.id
 
     def mine(self, blocks: int = 1, seconds: int | None = None) -> None:

@@ -31,7 +31,6 @@ class SavedChain:
 
     @classmethod
     async def of(cls, anvil: Anvil) -> Self:
-        """Save a running chain."""
         return cls(anvil.chain, await anvil.rpc.call("anvil_dumpState"))
 
     @cached_property

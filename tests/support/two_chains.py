@@ -80,7 +80,6 @@ class Keeper:
 
     @property
     def address(self) -> bytes:
-        """Return the operator address."""
         return self.signer.address
 
 
@@ -138,7 +137,6 @@ class TwoChains:
         return self.indexes[ref.chain].heads.get((ref.number, ref.hash))
 
     def contract(self, chain: ChainId, name: str) -> bytes:
-        """Return a contract's address."""
         at = self.network.chain(chain).contract(name)
         assert at is not None
         return at
@@ -193,17 +191,14 @@ class TwoChains:
 
     @property
     def deployer(self) -> bytes:
-        """Return the deployer's key."""
         return self.indexes[HUB].anvil.key(0)
 
     def keeper(self, address: bytes) -> Keeper:
-        """Return the keeper with an address."""
         return next(keeper for keeper in self.keepers if keeper.address == address)
 
     # --- transactions
 
     def wallet(self, chain: ChainId, secret: bytes) -> BatchSender:
-        """Return a key's wallet on a chain."""
         return BatchSender(self.indexes[chain].anvil.rpc, chain, secret)
 
     async def send(self, chain: ChainId, secret: bytes, *sends: BatchCall) -> list[MinedCall]:
@@ -213,7 +208,6 @@ class TwoChains:
     async def transact(
         self, chain: ChainId, name: str, function: str, *args: object, secret: bytes
     ) -> MinedCall:
-        """Call a contract of the network."""
         data = encode_call(name, function, *args)
         (sent,) = await self.send(chain, secret, BatchCall(self.contract(chain, name), data))
         return sent
@@ -246,7 +240,6 @@ class TwoChains:
         await self.send(VENUE, self.deployer, BatchCall(feed, data))
 
     async def time(self, chain: ChainId) -> int:
-        """Return the time of a chain's newest block."""
         rpc = self.indexes[chain].anvil.rpc
         return int((await rpc.call("eth_getBlockByNumber", ["latest", False]))["timestamp"], 16)
 
@@ -344,7 +337,6 @@ class TwoChains:
 
     @property
     def competition(self) -> AwardState:
-        """Return the competition's state."""
         return decode(self.snapshot.state.rules["award"])
 
     # --- bids and decisions

@@ -24,7 +24,6 @@ FILL_FEE = 100_000
 
 
 def terms(dollars: float, share_ppm: int = PPM) -> int:
-    """Return a trigger's terms."""
     return share_ppm << 64 | round(dollars * E8)
 
 

@@ -50,7 +50,6 @@ def relay_data(log: dict[str, Any], origin: int) -> RelayData:
 
 
 async def deploy_across(harness: ContractHarness, name: str, *args: Any) -> Contract:
-    """Deploy one of Across's contracts."""
     path = package(PACK, CACHE) / f"dist/evm/artifacts/{name}.sol/{name}.json"
     artifact = json.loads(path.read_text())
     return await harness.deploy(artifact["abi"], artifact["bytecode"], *args)

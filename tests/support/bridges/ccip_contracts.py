@@ -164,7 +164,6 @@ class Pooled:
         return self.route.quoted(crossing, await self.answers(self.route.quote_reads(crossing)))
 
     async def limit(self, chain: ChainId, out: Any = OPEN, into: Any = OPEN) -> None:
-        """Set the rate limits of a pool with the other chain."""
         end, (other,) = self.ends[chain], [at for at in self.ends if at != chain]
         await end.parts["pool"].tx("setRateLimitConfig", [(selector(other), False, out, into)])
 

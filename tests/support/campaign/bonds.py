@@ -39,8 +39,6 @@ MAX_MISSES = 9
 
 
 class Bonds:
-    """See the module."""
-
     def __init__(self, run: Campaign) -> None:
         self.run, self.hub = run, run.chains[0].env
         self.posted: dict[str, int] = {}

@@ -39,8 +39,6 @@ def x_of(key: PrivateKey) -> int:
 
 @dataclass
 class SoloCommittee:
-    """See the module."""
-
     epoch: int = 1
     configs: dict[int, bytes] = field(default_factory=lambda: {1: keccak(b"config")})
     rosters: dict[int, list[str]] = field(default_factory=lambda: {1: FOUNDERS})
@@ -73,7 +71,6 @@ class SoloCommittee:
         return env.call("Bonds", "join", env.actor("admin"), peer, sender=name, value=wei).logs
 
     def seal(self, view: int, root: bytes) -> Any:
-        """Return the seal of a view of this epoch."""
         return make_seal(group_key(self.epoch), self.epoch, view, root)
 
     def votes(self, epoch: int, view: int, root: bytes) -> tuple[Any, ...]:

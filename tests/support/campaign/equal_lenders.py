@@ -133,7 +133,6 @@ class LendingEconomy(FeedEconomy):
 
     @property
     def pool_shares(self) -> PoolShares:
-        """The agreed shares of the pool."""
         ledger = decode(self.snapshot.state.rules[LEDGER_STATE])
         return ledger.pool_shares[self.chains[LARGE].spec.id]
 

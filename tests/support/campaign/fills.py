@@ -43,8 +43,6 @@ class _Order(NamedTuple):
 
 
 class Fills:
-    """See the module."""
-
     def __init__(self, run: Campaign) -> None:
         self.run = run
         self._orders: dict[tuple[int, bytes, int], _Order] = {}

@@ -34,13 +34,10 @@ class Flow:
 
     @property
     def id(self) -> bytes:
-        """Its id in the contracts."""
         return self.terms.flow_id(NETWORK, [leg.hash for leg in self.legs])
 
 
 class Flows:
-    """See the module."""
-
     def __init__(self, run: Campaign) -> None:
         self.run = run
 

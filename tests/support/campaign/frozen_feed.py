@@ -46,7 +46,6 @@ class FrozenFeed(FeedEconomy):
         return decision
 
     def execute_award(self, decision: Decision) -> None:
-        """Let the winner execute an award."""
         (award,) = (award for award in self.auctions.awards if award.leaf == decision.leaf)
         winner = self.council.bonded[award.ranks[0]]
         self.let_pass(4)

@@ -74,8 +74,6 @@ class AccountLosses:
 
 
 class InsuredRisks:
-    """See the module."""
-
     def __init__(self, run: Campaign) -> None:
         self.run = run
         self.accounts = defaultdict[bytes, AccountLosses](AccountLosses)

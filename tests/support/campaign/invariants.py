@@ -59,8 +59,6 @@ def require(holds: bool, invariant: str, detail: str) -> None:
 
 
 class Invariants:
-    """See the module."""
-
     def __init__(self, run: Campaign) -> None:
         self.run = run
         self.withdrawals: dict[tuple[int, str], int] = {}

@@ -22,8 +22,6 @@ UNEXPLAINED_S = 2 * HOUR
 
 
 class Lenders:
-    """See the module."""
-
     def __init__(self, run: Campaign, answer_s: int) -> None:
         self.run, self.answer_s = run, answer_s
         self.leaving: dict[tuple[int, str], int] = {}

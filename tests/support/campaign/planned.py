@@ -188,6 +188,5 @@ class PlannedEconomy(Economy):
         return held + self.cash(*people) - sum(self.paid_in[who] for who in people)
 
     def shares(self, at: int, who: str) -> int:
-        """Return a lender's shares of a pool."""
         pool = decode(self.snapshot.state.rules[LEDGER_STATE]).pool_shares[self.chains[at].spec.id]
         return pool.lenders[self.id(who)].shares if self.id(who) in pool.lenders else 0

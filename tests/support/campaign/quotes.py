@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
 
 class Quotes:
-    """See the module."""
-
     def __init__(self, run: ModelledNetwork) -> None:
         self.run = run
         self.has_exchanges = True

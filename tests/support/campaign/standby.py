@@ -55,7 +55,6 @@ class Order:
 
     @property
     def id(self) -> bytes:
-        """The order's id."""
         return self.terms.id(NETWORK)
 
     @property
@@ -273,7 +272,6 @@ class StandbyOrders:
         env.call("Shares", "behave", env.call("Shares", "convertToAssets", 1_010_000).value, False)
 
     def cancel(self, order: Order) -> None:
-        """Cancel as the owner."""
         run, at = self.run, order.chains[1]
         assert not run.send(at, "Standby", "cancel", order.terms.struct(), sender=order.owner)
         if not order.cancelled_at:

@@ -70,7 +70,6 @@ class Checker:
         self._served_at = 0.0
 
     def fail(self, violation: str) -> None:
-        """Record a violation."""
         self._outcome.violations.append(violation)
         self._note(violation[:500])
 

@@ -92,7 +92,6 @@ class CommitteeNetwork(WindDownNetwork):
     # processes
 
     async def start(self, *keepers: KeeperProcess) -> None:
-        """Start keepers."""
         await start_all(keepers)
 
     async def stop(self, *keepers: KeeperProcess) -> None:

@@ -76,7 +76,6 @@ class Plan:
 
     @classmethod
     def of(cls, seed: int) -> Plan:
-        """Return the plan of a seed."""
         chance = random.Random(f"plan {seed}")
         main, mishap = _MAIN[seed % len(_MAIN)]
         is_short = main in _SHORT

@@ -24,7 +24,6 @@ class Traders:
         self.crashed_at: float | None = None
 
     async def deposit(self) -> None:
-        """Let every trader deposit."""
         for owner in SIZES_ETH:
             await self._net.deposit(owner, DEPOSIT_USD)
 

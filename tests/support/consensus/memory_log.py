@@ -29,7 +29,6 @@ class MemoryLog:
         self._evidence: list[Evidence] = []
 
     def write(self, records: Sequence[Record]) -> None:
-        """Append records."""
         for record in records:
             match record:
                 case OpenedLog():
@@ -93,7 +92,6 @@ class MemoryLog:
         return self._proposals.get((epoch, view, digest))
 
     def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
-        """Return the certificate of a kind for a view."""
         return self._certificates.get((epoch, view, kind))
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:

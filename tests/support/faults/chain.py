@@ -254,13 +254,11 @@ class WorldChain:
         return self.answer(method, params, self.head)
 
     def events(self, address: Hex, *topics: bytes | None, first: int = 0) -> list[Any]:
-        """Return a contract's logs from a block on."""
         words = [topic and _hex(topic) for topic in topics]
         query = {"address": _hex(address), "topics": words, "fromBlock": hex(first)}
         return self.logs(query, self.head) if first <= self.head else []
 
     def time_of(self, log: dict[str, Any]) -> int:
-        """Return the timestamp of a log's block."""
         return self.blocks[int(log["blockNumber"], 16)].at_ms // 1000
 
     @property
@@ -271,11 +269,9 @@ class WorldChain:
 
     @property
     def final_block(self) -> int:
-        """The number of the newest final block."""
         return self._number("finalized", self.head)
 
     def balance(self, account: Hex) -> int:
-        """Return an account's native balance."""
         return int(self._at_newest("eth_getBalance", _hex(account)), 16)
 
     def set_balance(self, account: Hex, wei: int) -> None:

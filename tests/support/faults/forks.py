@@ -54,7 +54,6 @@ class Process:
                 manager._epoll.register(descriptor, waiters.current_flags | select.EPOLLONESHOT)
 
     def send(self, value: Any) -> None:
-        """Send a value to the parent."""
         assert self._to_parent is not None
         pickle.dump(value, self._to_parent)
         self._to_parent.flush()

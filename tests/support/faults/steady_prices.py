@@ -156,7 +156,6 @@ class CrashOfManyLoans(AaveLiquidation):
     gas_wei = 0
 
     async def open_loans(self) -> Sequence[str]:
-        """Open the loans."""
         self.users = await _open_loans(self, 15, [20_000 * USD] * CRASH_LOANS)
         return ["aave_v3@base"]
 

@@ -148,7 +148,6 @@ class WebSocketStream(trio.abc.Stream):
                 self._after(LATENCY_S, self.close)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Return at once."""
         await trio.lowlevel.checkpoint()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
@@ -165,7 +164,6 @@ class WebSocketStream(trio.abc.Stream):
         return data
 
     async def aclose(self) -> None:
-        """Close the connection."""
         self.close()
 
     def close(self) -> None:

@@ -130,7 +130,6 @@ class World:
         return sum(undelivered() for undelivered in self.bridges)
 
     def chain_behind(self, service: str) -> WorldChain:
-        """Return the chain of an endpoint."""
         endpoint = self.services[service]
         assert isinstance(endpoint, Endpoint)
         return endpoint.chain

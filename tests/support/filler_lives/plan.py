@@ -77,7 +77,6 @@ class Plan:
 
     @classmethod
     def of(cls, seed: int) -> Plan:
-        """Return a seed's plan."""
         random = Random(seed)
         is_built_in, fills_early = random.random() < 0.5, random.random() < 0.4
         wanted = random.choice(CHAINS)

@@ -23,7 +23,6 @@ class Transfer:
     minted_at: int | None
 
     def is_final_at(self, moment: float) -> bool:
-        """Return whether its mint is final."""
         return self.minted_at is not None and ETHEREUM_STEPS.final_at(self.minted_at) <= moment
 
 

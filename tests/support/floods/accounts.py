@@ -41,11 +41,9 @@ class Accounts:
         return make_trader(self.cluster, at, *terms, in_crowd=in_crowd)
 
     def at_venue(self, function: str, *arguments: Any) -> BatchCall:
-        """Return a call of the venue."""
         return BatchCall(self.perps, encode_call("Perps", function, *arguments), gas=GAS)
 
     def at_vault(self, function: str, *arguments: Any) -> BatchCall:
-        """Return a call of the hub's vault."""
         return BatchCall(self.vault, encode_call("Vault", function, *arguments), gas=GAS)
 
     async def send(self, trader: Trader, call: BatchCall) -> None:
@@ -71,16 +69,13 @@ class Accounts:
         await (self.send_as_crowd([approve]) if is_crowd else self.send(trader, approve))
 
     async def read(self, function: str, *arguments: Any) -> Any:
-        """Return the result of one of the venue's views."""
         rpc = self.cluster.chains[self.venue].rpc
         return await view(rpc, "Perps", self.perps, function, *arguments)
 
     async def size(self, trader: Trader) -> int:
-        """Return the size of a trader's position."""
         return int((await self.read("position", trader.account, MARKET))[0])
 
     async def has_credit(self, trader: Trader) -> bool:
-        """Return whether a trader has the credit for its position."""
         return bool((await self.read("credit", trader.account))[0] >= trader.credit)
 
     async def cash(self, trader: Trader) -> int:
@@ -89,7 +84,6 @@ class Accounts:
         return int(await view(rpc, "DevToken", self.token, "balanceOf", trader.owner))
 
     async def logs(self, topic: bytes, first_block: int) -> list[Any]:
-        """Return the venue's logs of one event."""
         query = {"fromBlock": hex(first_block), "address": to_hex(self.perps)}
         rpc = self.cluster.chains[self.venue].rpc
         return list(await rpc.call("eth_getLogs", [query | {"topics": [to_hex(topic)]}]))

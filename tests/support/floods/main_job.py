@@ -29,7 +29,6 @@ def _requests(accounts: Accounts, _: Sequence[Trader], wave: int) -> Iterator[Ba
 
 
 async def flooded_report() -> dict[str, Any]:
-    """Return the scenario's report."""
     options = liquidation.Options()
     with tempfile.TemporaryDirectory() as folder:
         running = devnet(Path(folder), 4, announce=_silent, tick_ms=launch.TICK_MS)

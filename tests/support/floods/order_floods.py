@@ -135,5 +135,4 @@ class Orders:
 
 
 async def orders(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:
-    """See `Orders`."""
     return await Orders(cluster, feeds).measure()

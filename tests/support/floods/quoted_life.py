@@ -100,5 +100,4 @@ class QuotedLife:
 
 
 async def quoted_life(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:
-    """See `QuotedLife`."""
     return await QuotedLife(cluster, feeds).measure()

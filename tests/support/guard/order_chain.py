@@ -66,12 +66,10 @@ Step = tuple[bytes, bytes, bool]
 
 
 def with_terms[OrderT: Order](order: OrderT, **changes: Any) -> OrderT:
-    """Return an order with other terms."""
     return replace(order, terms=replace(order.terms, **changes))
 
 
 def with_limits[OrderT: Order](order: OrderT, **changes: Any) -> OrderT:
-    """Return an order with other limits."""
     return with_terms(order, limits=replace(order.terms.limits, **changes))
 
 
@@ -275,7 +273,6 @@ class OrderChain:
         return int.from_bytes(output[32 * word : 32 * word + 32], "big")
 
     def balance(self, token: str, who: str | int | bytes = OWNER) -> int:
-        """Return a balance."""
         return self.read(token, "balanceOf(address)", self._address(who))
 
     def position(self, venue: str, who: int = OWNER) -> tuple[int, int]:
@@ -316,7 +313,6 @@ class OrderChain:
         return limit * USD / debt if debt else float("inf")
 
     def signed[OrderT: Order](self, order: OrderT) -> SignedProtectOrder[OrderT]:
-        """Return an order with its owner's signature."""
         key = self.deployment.keys[self.accounts.index(order.terms.owner)]
         signature = PrivateKey(key).sign_recoverable(digest(order), hasher=None)
         return SignedProtectOrder(order, signature)
@@ -369,7 +365,6 @@ class OrderChain:
         return reads.available(order, outputs)
 
     def standing(self, order: Order) -> reads.Standing:
-        """Read an order's standing."""
         signed = self.signed(order)
         return reads.standing(signed, self.output(reads.standing_read(signed)), self.env.now)
 

@@ -18,7 +18,6 @@ LIMITS = OrderLimits(daily=40_000 * USD, total=80_000 * USD, fee_fixed=2 * USD, 
 
 
 def raw(address: str) -> bytes:
-    """Return the bytes of an address."""
     return bytes.fromhex(address[2:])
 
 

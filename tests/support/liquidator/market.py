@@ -93,7 +93,6 @@ class DistantProvider(Provider):
         self._subscriptions: dict[str, tuple[Any, dict[str, Any]]] = {}
 
     async def answer(self, body: Any) -> tuple[int, Any]:
-        """Answer a request."""
         calls = body if isinstance(body, list) else [body]
         methods, arrival = [call["method"] for call in calls], trio.current_time() + ONE_WAY_S
         if set(methods) == {"eth_call"} and "latest" in calls[0]["params"]:

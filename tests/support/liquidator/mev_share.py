@@ -44,7 +44,6 @@ class MevShare:
         self.listeners: list[trio.abc.Stream] = []
 
     async def tell(self, event: Any) -> None:
-        """Send an event to all subscribers."""
         raw = event if isinstance(event, bytes) else json.dumps(event).encode()
         for stream in self.listeners:
             await stream.send_all(b"data: " + raw + b"\n\n")

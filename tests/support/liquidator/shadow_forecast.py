@@ -116,7 +116,6 @@ class Races(AaveLiquidation):
                 nursery.start_soon(self.run, world, race)
 
     def collateral(self, race: Race) -> Contract:
-        """Return the collateral of a loan."""
         return self.token if race.is_auctioned else self.market.weth
 
     async def run(self, world: World, race: Race) -> None:

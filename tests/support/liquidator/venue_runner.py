@@ -68,7 +68,6 @@ class Keeper:
         await self.made.harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
 
     async def venue(self, **changes: Any) -> Venue:
-        """Open the venue of the section."""
         (spec,) = venues_of({"one": self.section(**changes)}, "keeper.toml")
         return await open_venue(spec, self.chain, self.address)
 
@@ -103,7 +102,6 @@ class Keeper:
         speed: Speed = EAGER,
         **config: Any,
     ) -> AsyncIterator[VenueRunner]:
-        """Run a venue runner for a section."""
         store = store or Store(":memory:")
         (spec,) = venues_of({"one": section}, "keeper.toml")
         keys = {(CHAIN, SenderRole.URGENT): lambda: self.key}

@@ -221,8 +221,6 @@ class ModelChain:
 
 @dataclass
 class ClearingEnv:
-    """See the module."""
-
     members: int = 4
     network: NetworkSpec = NETWORK
     rules: tuple[DecisionRule, ...] = (

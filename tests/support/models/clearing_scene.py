@@ -58,7 +58,6 @@ FLAT = _flat_parameters()
 
 
 def token(chain: ChainId, asset: bytes = USDC) -> bytes:
-    """Return the address of an asset's token."""
     return address(chain, asset.rstrip(b"\0").decode())
 
 

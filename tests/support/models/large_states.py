@@ -50,7 +50,6 @@ def after_deposit(state: SnapshotState, number: int) -> SnapshotState:
 
 
 def snapshot_of(view: int, state: SnapshotState) -> Snapshot:
-    """Return a view's snapshot with this state."""
     first = genesis(setting())
     header = replace(first.header, view=view, tick=view, book_hash=state.hash())
     return replace(first, header=header, state=state)

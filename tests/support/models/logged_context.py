@@ -141,7 +141,6 @@ def log(
 
 
 def balance(account: bytes, amount: int, chain: ChainId = A, token: str = "USDC") -> Log:
-    """Return a vault's balance."""
     return log(chain, "Vault", (vault.BALANCE_TOPIC, account, address(chain, token)), amount)
 
 
@@ -151,7 +150,6 @@ def position(account: bytes, size: int, chain: ChainId = B) -> Log:
 
 
 def bond(keeper: bytes, wei: int, status: bonds.BondStatus = bonds.BondStatus.ACTIVE) -> Log:
-    """Return a keeper's bond."""
     return log(A, "Bonds", (bonds.BOND_TOPIC, keeper), wei, 0, status)
 
 

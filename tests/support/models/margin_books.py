@@ -88,7 +88,6 @@ def account_legs(draw: random.Random, most: int = 12, extreme: float = 0.05) -> 
 
 
 def accounts(count: int, seed: int = 1, extreme: float = 0.05) -> dict[bytes, list[Leg]]:
-    """Return the legs of random accounts."""
     draw = random.Random(seed)
     return {
         keccak(f"{seed}/{i}".encode()): account_legs(draw, extreme=extreme) for i in range(count)

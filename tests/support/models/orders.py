@@ -77,7 +77,6 @@ class OrderEnv(ClearingEnv):
         user: bytes = USER,
         **changes: Any,
     ) -> bytes:
-        """Open an order and return its id."""
         settler, token = word(address(B, "Intents")), word(self.token(B))
         order = OrderTerms(self.token(A), gives, token, asks, word(user), bytes(32), B, settler)
         order, deadline = replace(order, **changes), self.chains[A].now + life_s
@@ -112,7 +111,6 @@ class OrderEnv(ClearingEnv):
         return order
 
     def made(self, kind: str) -> list[Decision]:
-        """Return all decisions of a kind so far."""
         return [decision for decision in self.sealed if decision.kind == kind]
 
     def pass_window(self) -> None:

@@ -69,6 +69,5 @@ def account(number: int) -> bytes:
 
 
 def book_of(*accounts: Sequence[Leg], valued_at: Marks | None = None) -> Book:
-    """Return the book of accounts with these legs."""
     legs = {account(number): tuple(held) for number, held in enumerate(accounts)}
     return Book(valued_at or marks(), legs)

@@ -19,8 +19,6 @@ BUDGET, PREMIUM, PENALTY, WINDOW_S = 10_000 * USD, 2 * USD, 100 * USD, 30
 
 @dataclass
 class StandbyEnv(OrderEnv):
-    """See the module."""
-
     def __post_init__(self) -> None:
         self.rules, self.network = rules(), CURRENT
         super().__post_init__()

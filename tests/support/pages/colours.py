@@ -28,7 +28,6 @@ def has_green(browser: Browser) -> bool:
 
 
 def until_green(browser: Browser) -> None:
-    """Wait until the page has some green."""
     browser.wait(_GREEN_PARTS)
 
 

@@ -65,8 +65,6 @@ def _parameters_of(world: World) -> Parameters:
 
 
 class PairNetwork(Economy):
-    """See the module."""
-
     def __init__(self, world: World, owners: int) -> None:
         self.owners = tuple(f"owner {number}" for number in range(owners))
         self.world = world

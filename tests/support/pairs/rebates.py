@@ -26,8 +26,6 @@ def _payee_of(keeper: str) -> str:
 
 
 class RebateAuctions:
-    """See the module."""
-
     def __init__(self, net: Economy) -> None:
         self.net = net
         self._orders: dict[str, list[tuple[bytes, bytes]]] = {}

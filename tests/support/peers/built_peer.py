@@ -73,6 +73,5 @@ class LineProcess:
         return answer
 
     def close(self) -> None:
-        """End the process."""
         with self._process:
             self._process.kill()

@@ -187,7 +187,6 @@ class Fleet:
         self.process.stdin.flush()
 
     def start(self, *indices: int) -> None:
-        """Start nodes."""
         for index in indices:
             self.states.pop(index, None)
             self.listening_at.pop(index, None)

@@ -75,7 +75,6 @@ class Cluster:
     async def start(
         self, index: int, committee: frozenset[bytes], bonded: frozenset[bytes], limits: Limits
     ) -> Node:
-        """Start one node."""
         node, scope = self.make(index, limits), trio.CancelScope()
         node.set_roles(committee, bonded)
         exited = self.exits[index] = trio.Event()

@@ -9,6 +9,5 @@ _next = itertools.count(10_000 + os.getpid() % 500 * 20)
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports that are free now."""
     candidates = (10_000 + number % 10_000 for number in _next)
     return list(itertools.islice(filter(claim_port, candidates), count))

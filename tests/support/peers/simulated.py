@@ -65,7 +65,6 @@ class SimulatedWire:
         return not self._sides or any(source in side and target in side for side in self._sides)
 
     def node(self, peer: bytes) -> SimulatedNetwork | None:
-        """Return a running node."""
         return self._nodes.get(peer)
 
     def running(self) -> tuple[bytes, ...]:
@@ -294,7 +293,6 @@ class SimulatedNetwork:
         self._handlers[protocol] = handler
 
     def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
-        """Set the peers' roles."""
         for peer in self.gate.set_roles(committee, bonded):
             self.gate.set_connected(peer, False)
 

@@ -99,7 +99,6 @@ class Outcome:
 
     @property
     def standing(self) -> str:
-        """Return the attacker's standing."""
         return str(self.after["peers"][self.attacker.hex()]["standing"])
 
     def denied(self, reason: Reason) -> float:

@@ -176,7 +176,6 @@ class Honest:
 
 
 def write_line(value: dict[str, Any]) -> None:
-    """Print one JSON line."""
     sys.stdout.write(json.dumps(value) + "\n")
     sys.stdout.flush()
 

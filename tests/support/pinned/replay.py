@@ -50,7 +50,6 @@ class Derivation:
 
     @property
     def kinds(self) -> set[str]:
-        """The kinds of the view's decisions."""
         return {decision.kind for decision in self.snapshot.decisions}
 
 
@@ -71,12 +70,10 @@ def path_of(contracts: str) -> Path:
 
 
 def write(path: Path, runs: Sequence[Plain]) -> None:
-    """Write a file of runs."""
     path.write_bytes(lzma.compress(msgpack.packb(runs), preset=9))
 
 
 def read(path: Path) -> Sequence[Plain]:
-    """Read a file of runs."""
     runs: Sequence[Plain] = msgpack.unpackb(lzma.decompress(path.read_bytes()), use_list=True)
     return runs
 

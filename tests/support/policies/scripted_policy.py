@@ -23,7 +23,6 @@ class ScriptedPolicy:
         await trio.sleep_forever()
 
     async def decide(self, view: MarketView) -> Outcome:
-        """Return the decisions."""
         self.views.append(view)
         return Outcome(0, self.decisions, b"", "scripted", "", 0)
 

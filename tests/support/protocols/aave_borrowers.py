@@ -62,7 +62,6 @@ class Crowd:
         return cls(await harness.deploy(*compiled(SOURCE)))
 
     def address(self, member: int) -> bytes:
-        """Return a member's address."""
         here = self.contract.raw
         head, tail = "602d3d8160093d39f3363d3d373d3d3d363d73", "5af43d82803e903d91602b57fd5bf3"
         code = keccak(bytes.fromhex(head + here.hex() + tail))

@@ -43,7 +43,6 @@ class Morpho:
 
     @property
     def id(self) -> bytes:
-        """The market's id."""
         return market_id(self.market)
 
     async def price(self, collateral: int, loan: int) -> None:
@@ -51,7 +50,6 @@ class Morpho:
         await self.oracle.tx("setPrice", loan * 10**36 // collateral)
 
     async def borrow(self, user: str, supplied: int, owed: int) -> None:
-        """Supply collateral and borrow as a user."""
         await self.collateral.tx("mint", user, supplied)
         await self.collateral.tx("approve", self.blue.address, MAX_UINT, sender=user)
         await self.blue.tx("supplyCollateral", self.market, supplied, user, b"", sender=user)
@@ -104,7 +102,6 @@ async def deploy_morpho(
 
 
 def market_id(market: tuple[Any, ...]) -> bytes:
-    """Return the id of a market's parameters."""
     return keccak(encode(PARAMS, market))
 
 

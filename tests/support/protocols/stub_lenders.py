@@ -32,7 +32,6 @@ def words(*values: int | bytes) -> bytes:
 
 
 def event(contract: bytes, topics: Sequence[bytes], *data: int | bytes) -> Log:
-    """Return a log of the first block."""
     block = BlockRef(CHAIN, BlockNumber(1), bytes(32))
     return Log(block, 0, bytes(32), contract, tuple(map(word, topics)), words(*data))
 
@@ -71,7 +70,6 @@ class StubChain:
         self._views[contract, keccak(signature.encode())[:4]] = list(filter(None, types)), view
 
     def add_token(self, at: bytes, token: Token) -> None:
-        """Deploy a token."""
         self.tokens[at] = token
         self.on(at, "symbol()", encode(["string"], [token.symbol]))
         self.on(at, "decimals()", token.decimals)
@@ -84,7 +82,6 @@ class StubChain:
 
     @property
     def header(self) -> Header:
-        """The newest block."""
         ref = BlockRef(CHAIN, BlockNumber(self.number), words(self.number))
         return Header(ref, bytes(32), Timestamp(self.now_s), b"", b"", Wei(GWEI - 1), 0, 0)
 
@@ -93,7 +90,6 @@ class StubChain:
         return self.header
 
     async def block(self, block_hash: bytes) -> Header:
-        """Return the newest block."""
         return self.header
 
     async def fees(self) -> Fees:

@@ -106,7 +106,6 @@ class Venus:
     markets: dict[str, Contract] = field(default_factory=dict)
 
     async def price(self, token: Contract, dollars: int) -> None:
-        """Set a token's price."""
         scale = 10 ** (36 - await token.call("decimals"))
         await self.oracle.tx("setDirectPrice", token.address, dollars * scale)
 

@@ -47,11 +47,9 @@ class FlowActors:
         self.parties = {party.address: party for party in parties}
 
     def wallet(self, address: bytes, chain: ChainId) -> BatchSender:
-        """Return a party's wallet on a chain."""
         return BatchSender(self.cluster.chains[chain].rpc, chain, self.parties[address].secret)
 
     def token(self, chain: ChainId) -> bytes:
-        """Return the chain's only token."""
         return self.cluster.spec.chain(chain).tokens[0].address
 
     async def send(
@@ -101,7 +99,6 @@ class FlowActors:
         return await self.send(sends)
 
     def contract(self, chain: ChainId, name: str) -> bytes:
-        """Return a contract of a chain."""
         address = self.cluster.spec.chain(chain).contract(name)
         assert address is not None, f"chain {chain} has no {name}"
         return address
@@ -113,7 +110,6 @@ class FlowActors:
         return int(await view(self.cluster.chains[chain].rpc, name, to, function, *args))
 
     async def token_balance(self, chain: ChainId, address: bytes) -> int:
-        """Return a party's token balance on a chain."""
         return await self.read_integer(chain, self.token(chain), "DevToken", "balanceOf", address)
 
     async def stopped(self, offer: MakerOffer) -> bool:

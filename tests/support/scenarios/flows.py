@@ -481,7 +481,6 @@ class _FlowsScenario:
         return Engine(Marks(prices, funding(self.cluster.spec, tables), parameters, ages))
 
     def _margin(self, facts: Mapping[ChainId, ChainFacts], trader: Trader) -> AccountMargin:
-        """Return a trader's margin."""
         tables, engine = (
             {chain: chain_facts.table for chain, chain_facts in facts.items()},
             self._engine(facts),

@@ -66,7 +66,6 @@ class PositionSampler:
     """Each account's largest net exposure, in dollars."""
 
     async def sizes(self, account: bytes) -> list[int]:
-        """Return an account's position at each venue."""
         sizes = []
         for venue in self.venues:
             rpc, perps = self.cluster.chains[venue.id].rpc, venue.contract("Perps")

@@ -46,7 +46,6 @@ class KeyedCommittee:
         self.answers[self.committee.members[seat].peer_id] = generated[0][1].encode()
 
     def peers(self) -> list[Any]:
-        """Return the links."""
         return [SimpleNamespace(peer=peer, connected=True) for peer in self.answers]
 
     def serve(self, _protocol: str, handler: Any) -> None:
@@ -54,7 +53,6 @@ class KeyedCommittee:
         self.handler = handler
 
     async def request(self, peer: bytes, _protocol: str, _frame: bytes) -> bytes:
-        """Return a peer's answer."""
         await trio.lowlevel.checkpoint()
         self.requests += 1
         return self.answers[peer]

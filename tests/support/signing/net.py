@@ -137,7 +137,6 @@ class Net:
             heapq.heappush(self.queue, (arrival, self.count, sender, receiver, altered))
 
     def final(self, view: int, root: bytes, members: Sequence[int] | None = None) -> None:
-        """Notify members that a view is final."""
         for member in members if members is not None else range(self.max_signers):
             if member not in self.down:
                 self.perform(
@@ -197,5 +196,4 @@ class Net:
         return {e.view: e for e in self.effects[member] if isinstance(e, signer.RootSigned)}
 
     def refusals(self, member: int) -> list[signer.ShareRefused]:
-        """Return a member's refusals to sign."""
         return [e for e in self.effects[member] if isinstance(e, signer.ShareRefused)]

@@ -97,7 +97,6 @@ class Testnet(ABC):
         return int(receipt["gasUsed"], 16) * int(receipt["effectiveGasPrice"], 16)
 
     def answer(self, request: HttpRequest) -> HttpReply:
-        """Answer one request to the endpoint."""
         calls = json.loads(request.body)
         if not isinstance(calls, list):
             return json_reply(self._reply(calls))

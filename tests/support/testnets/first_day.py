@@ -70,7 +70,6 @@ async def found(world: World) -> None:
 
 
 def fills(chain: Testnet) -> list[Any]:
-    """Return the logs of a venue's fills."""
     return list(chain.call("eth_getLogs", {"fromBlock": "0x0", "topics": [to_hex(FILLED_TOPIC)]}))
 
 

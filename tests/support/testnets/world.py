@@ -91,12 +91,10 @@ class World:
         await trio.Path("net.toml").write_text(plan.replace('# min_bond = "1"', 'min_bond = "0.1"'))
 
     def publish(self, chain: Testnet) -> None:
-        """Publish the price of ether on a chain."""
         report = calldata("report(int256,uint256)", self.price * 10**8, int(clock.now()) - 12)
         chain.send(self.contracts[chain.id]["ETH"], report)
 
     async def run_feed(self, chain: Testnet) -> None:
-        """Publish at each heartbeat."""
         while True:
             self.publish(chain)
             await trio.sleep(HEARTBEATS_S[chain.id])

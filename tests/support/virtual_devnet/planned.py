@@ -234,7 +234,6 @@ class PlannedNetwork:
         return pool_account(self.spec, self.venues[0])
 
     def system(self, which: SystemAccount) -> bytes:
-        """Return a system account."""
         return system_account(self.spec, which)
 
     def owner(self, index: int) -> bytes:
@@ -242,18 +241,15 @@ class PlannedNetwork:
         return BatchSender.account(mnemonic_key(index))
 
     def account_of(self, who: int | KeeperProcess) -> bytes:
-        """Return the margin account of an owner or a keeper."""
         if isinstance(who, int):
             return self.spec.account(self.owner(who))
         assert who.keys is not None
         return self.spec.account(who.keys.address)
 
     def contract(self, chain: ChainId, name: str) -> bytes:
-        """Return the address of one of the network's contracts."""
         return self.spec.chain(chain).contract(name) or b""
 
     async def read(self, chain: ChainId, contract: str, function: str, *arguments: object) -> Any:
-        """Call a view function of one of the network's contracts."""
         address = self.contract(chain, contract)
         return await view(self.anvils[chain].rpc, contract, address, function, *arguments)
 

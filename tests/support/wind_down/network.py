@@ -227,7 +227,6 @@ class WindDownNetwork(PlannedNetwork):
     # backups
 
     async def back_up(self) -> None:
-        """Let every member create a backup."""
         for member in self.members:
             await self.run(f"backup create {member.index}.tar.gz --home {member.home}")
 

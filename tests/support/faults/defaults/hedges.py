@@ -61,7 +61,6 @@ class Hedger(Borrower):
     )
 
     async def open_position(self) -> None:
-        """Open both legs."""
         self.hyperliquid, self.trader = StandInExchange(clock.now), self.market.owner.lower()
         await super().open_position()
         self.open_legs()
@@ -71,7 +70,6 @@ class Hedger(Borrower):
         self.open_short(self.market.loan(self.venue).ether)
 
     def open_short(self, ether: float) -> None:
-        """Open the short on Hyperliquid."""
         venue, level = self.hyperliquid, self.price_of(self.level)
         margin = _margin(ether, level, venue.markets["ETH"].rate)
         venue.deposit(self.trader, margin if level > CALM_PRICE else int(AMPLE_MARGIN * self.size))
@@ -113,7 +111,6 @@ class ExchangeHedger(Hedger):
         """Open none."""
 
     def open_legs(self) -> None:
-        """See `Hedger`."""
         sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
         long = self.long = StandInBinance(clock.now)
         long.open("ETH", ether := self.size // CALM_PRICE)
@@ -196,7 +193,6 @@ class ShortSeller(HomeUser):
         return _at_hyperliquid(self.market.exchange).plus(Holdings(dollars, self.gas_wei() / ETHER))
 
     async def send_savings(self) -> None:
-        """Move the savings to the guard's account."""
         transfer = "transfer(address,uint256)", raw(await self.account("guard")), SAVINGS * USD
         self.market.chain.send(self.market.owner, self.market.usdc, *transfer)
 

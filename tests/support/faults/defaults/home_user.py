@@ -72,6 +72,5 @@ class HomeUser(User):
         return sum(chain.read(token, "balanceOf(address)", one)[0] for one in holders)
 
     def gas_wei(self) -> int:
-        """Return the gas in the keeper's accounts."""
         chains = self.world.chains
         return sum(chain.balance(one) for chain in chains for one in self.accounts.values())

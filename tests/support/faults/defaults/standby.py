@@ -49,7 +49,6 @@ class Network(OnDuty):
         self.pool = self._aave.pool.address
 
     async def warm_up(self, world: World) -> None:
-        """Start the network."""
         await self.start_network(world)
 
     async def borrow(self, world: World, ether: float, dollars: int) -> None:

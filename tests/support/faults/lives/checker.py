@@ -144,7 +144,6 @@ class LifeChecker:
         return {_venue_of(row): row["protection"] for row in rows}
 
     async def verdict(self) -> Mapping[str, Any]:
-        """Return the dashboard's verdict."""
         return dict((await self._world.network.get("/overview"))["verdict"])
 
     async def check_truth(self) -> None:

@@ -232,7 +232,6 @@ class BorrowersMarket(Story):
         )
 
     def loan(self, venue: str) -> TrueLoan:
-        """Return the owner's loan at a venue."""
         read, owner = self.base.read, raw(self.owner)
         if venue == AAVE:
             ether = read(self._a_weth, "balanceOf(address)", owner)[0] / ETHER

@@ -26,7 +26,6 @@ class BridgeOutage(BridgeOrderRescue):
     _was_slow = False
 
     def events(self) -> Mapping[str, Event]:
-        """Add the outages."""
         return {**super().events(), **{f"bridge-{o}": partial(self._outage, o) for o in Outage}}
 
     def is_restored(self, health: float) -> bool:

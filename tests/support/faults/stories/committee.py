@@ -67,8 +67,6 @@ def _without_faults(
 
 
 class WithheldReveals(Member):
-    """See the module."""
-
     own_sites = ()
     members, swept, calm_run_s = 4, f"*@peers@{REVEALS}@*", 120
 

@@ -47,8 +47,6 @@ _ELSEWHERE = bytes([0xEE]) * 20
 
 
 class OnDuty(Story):
-    """See the module."""
-
     warm_up_s = 600.0
     outside_s = 10.0
     """The fill's finality, and the view that attests its claim."""
@@ -132,7 +130,6 @@ class OnDuty(Story):
         )  # fmt: skip
 
     def lock(self, terms: StandbyTerms) -> None:
-        """Lock the owner's funds for an order."""
         lock = standby.lock_data(terms, terms.required_value(int(clock.now())))
         self._hub.send(self._owner, self._contracts[0], lock)
         self._orders.append(terms)

@@ -39,8 +39,6 @@ JUDGED_S = 5
 
 
 class DutySettlement(OnDuty):
-    """See the module."""
-
     outside_s = 45.0
     """The head start before a request, its window, and the view that judges it."""
     instant_events = frozenset[str]()

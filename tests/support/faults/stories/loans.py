@@ -41,7 +41,6 @@ _TRANSFER = "transfer(address,uint256)"
 
 
 def raw(address: str) -> bytes:
-    """Return the bytes of an address."""
     return bytes.fromhex(address[2:])
 
 
@@ -213,7 +212,6 @@ class LocalRescue(Story):
         return words[0] / E8, words[1] / E8, words[5] / ETHER
 
     def loan_in_order(self, borrower: str) -> Loan:
-        """Return a loan as an order names it."""
         return Loan(self.stage.aave.pool.raw, raw(borrower))
 
     def dollars(self, chain: WorldChain, account: str) -> float:
@@ -280,7 +278,6 @@ class BridgedRescue(LocalRescue):
     outside_s, daily_calls = ATTESTATION_S, None
 
     def events(self) -> Mapping[str, Event]:
-        """Add a slow bridge."""
         return {**super().events(), "slow-bridge": self._slow_bridge}
 
     async def _slow_bridge(self, world: World, fault: Fault) -> None:

@@ -99,8 +99,6 @@ async def register_committee(world: World, cluster: Cluster) -> None:
 
 
 class Member(Story):
-    """See the module."""
-
     members = 1
     warm_up_s = 600.0
     outside_s = 7.0
@@ -296,7 +294,6 @@ class Member(Story):
             patch.object(chain, "logs", partial(limited, chain.logs, [])).start()
 
     def is_green(self, status: Mapping[str, Any]) -> bool:
-        """Return whether the member says that it is ready."""
         return bool(status["health"]["ready"])
 
 

@@ -34,11 +34,9 @@ class WithoutLiquidation(Member):
     calm_run_s = 180
 
     def events(self) -> Mapping[str, Event]:
-        """Return none."""
         return {}
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
-        """Return none."""
         return {}
 
     @property

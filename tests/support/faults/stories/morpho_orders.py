@@ -69,7 +69,6 @@ class MorphoLoans(LocalRescue):
         return value, debt, value * THRESHOLD / debt if debt else float("inf")
 
     def loan_in_order(self, borrower: str) -> Loan:
-        """Return a loan as an order names it."""
         return Loan(self.morpho.blue.raw, raw(borrower), self.morpho.id)
 
 
@@ -142,7 +141,6 @@ class AcrossOrder(MorphoLoans, BridgeOrderRescue):
         return BridgeOrder(terms, BridgeKind.ACROSS, pool, BASE, 10 * USD, 0, raw(self.usdc))
 
     async def background(self, world: World) -> None:
-        """Run the relayer."""
         await self.relayer.run()
 
     async def _slow_bridge(self, world: World, fault: Fault) -> None:

@@ -169,7 +169,6 @@ class Verify(NetworkCommand):
     outside_s = REPEAT_S + 10
 
     def words(self) -> Sequence[str]:
-        """Return the command."""
         return "network", "verify", str(self.plan), "--json"
 
     def is_whole(self, output: str, failed: bool) -> bool:
@@ -190,7 +189,6 @@ class Doctor(NetworkCommand):
     outside_s = REPEAT_S + 10
 
     def words(self) -> Sequence[str]:
-        """Return the command."""
         return ("doctor",)
 
     def is_whole(self, output: str, failed: bool) -> bool:
@@ -208,7 +206,6 @@ class HandOver(NetworkCommand):
     outside_s, other_votes = REPEAT_S + 5, 2
 
     def words(self) -> Sequence[str]:
-        """Return the command."""
         return "network", "vault", "hand-over", self.successor, f"--chain={HUB}"
 
     def is_whole(self, output: str, failed: bool) -> bool:

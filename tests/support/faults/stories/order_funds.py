@@ -163,7 +163,6 @@ class MixedOrders(SeveralLoans):
         return Funds(Source.A_TOKEN, usdc.raw, (await aave.a_token(usdc)).raw, aave.pool.raw)
 
     def order_for(self, borrower: str) -> ProtectionOrder:
-        """Return the saver's order."""
         return self._order(borrower, self.saver, self._funds, _DOLLARS)
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
@@ -317,7 +316,6 @@ class VaultBridge(AcrossOrder):
         return funds
 
     def further_orders(self) -> Sequence[SignedProtectOrder[Order]]:
-        """Return the bridge order."""
         funds = Funds(Source.SHARES, self.stage.usdc[ARBITRUM].raw, self._vault.raw)
         limits = replace(LIMITS, fee_ppm=2_000)  # the bridge's ceiling, as `keeper guard add` signs
         terms = terms_of(ARBITRUM, self.saver, funds, self.account, self.rival, limits=limits)

@@ -57,7 +57,6 @@ class UnwindCommands(OwnerCommands):
         )
 
     def unwind(self) -> SignedOrder | None:
-        """Return the stored unwind order."""
         with self.store() as store:
             return next(iter(store.orders().values()), None)
 

@@ -140,14 +140,12 @@ class OrderRescue(LocalRescue):
         self._funds = await self.deploy_funds()
 
     async def deploy_funds(self) -> Funds:
-        """Return the funds of the protection orders."""
         usdc = self.stage.usdc[BASE]
         vault = await deploy_stata(self.stage.aave, usdc)
         await save(vault, usdc, SAVINGS * USD, self.saver)
         return Funds(Source.SHARES, usdc.raw, vault.raw)
 
     def order_for(self, borrower: str) -> ProtectionOrder:
-        """Return a loan's protection order."""
         terms = terms_of(BASE, self.saver, self._funds, self.account, self.rival)
         return repayment(terms, self.loan_in_order(borrower), raw(self.usdc))
 
@@ -156,7 +154,6 @@ class OrderRescue(LocalRescue):
         return ()
 
     async def authorize(self, world: World) -> None:
-        """Sign the orders."""
         key = self.stage.harnesses[BASE].anvil.key(SAVER)
         for borrower in (self.bystander, self.owner):
             self.signed = sign(self.order_for(borrower), key)
@@ -353,11 +350,9 @@ class BridgeOrderRescue(OrderRescue):
         return Funds(Source.TOKEN, raw(self.usdc))
 
     def bridged_funds(self) -> Funds:
-        """Return the funds of the bridge order."""
         return Funds(Source.TOKEN, self.stage.usdc[ARBITRUM].raw)
 
     def further_orders(self) -> Sequence[SignedProtectOrder[Order]]:
-        """Return the bridge order."""
         terms = terms_of(ARBITRUM, self.saver, self.bridged_funds(), self.account, self.rival)
         self.bridge_order = sign(self.to_base(terms), self.stage.harnesses[BASE].anvil.key(SAVER))
         return (self.bridge_order,)

@@ -27,8 +27,6 @@ TRIGGER, TARGET = 1.12, 1.5
 
 
 class PlugInRescue(Story):
-    """See the module."""
-
     daily_calls = ("base", 20_000)
     instant_events = frozenset({"owner-enters-market"})
 

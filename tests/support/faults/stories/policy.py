@@ -35,8 +35,6 @@ FINAL_S = 5.0
 
 
 class OwnPolicy(Member):
-    """See the module."""
-
     can_branch = False
     own_sites = ()
     instant_events = frozenset({"policy-edited"})

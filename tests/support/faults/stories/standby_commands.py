@@ -308,7 +308,6 @@ class Show(StandbyCommands):
     incident_at_s = 40.0
 
     async def prepare(self) -> list[tuple[str, Judge]]:
-        """Lock the orders."""
         for order in (self._aave, self._morpho, self._aave):
             await self._lock_earlier(order)
         show = "show", self._judge_show
@@ -330,7 +329,6 @@ class Cancel(StandbyCommands):
     """The user cancels a lock of shares, which needs a payout, and repeats that by mistake."""
 
     async def prepare(self) -> list[tuple[str, Judge]]:
-        """Lock the order."""
         order = await self._lock_earlier(self._morpho)
         lines = "cancel", f"cancel {order}"
         return [*((line, self._judge_release) for line in lines), ("show", self._judge_show)]

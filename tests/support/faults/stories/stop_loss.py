@@ -26,8 +26,6 @@ ROUND_S = 5
 
 
 class StopLoss(Member):
-    """See the module."""
-
     instant_events = frozenset[str]()
     own_sites: tuple[str, ...] = ("network/duties/",)
     outside_s = 2 * ROUND_S + 1

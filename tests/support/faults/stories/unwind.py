@@ -56,7 +56,6 @@ class Unwind(LocalRescue):
         return await deploy_uniswap(self.stage.harnesses[BASE], weth.address, CACHE), weth
 
     async def authorize(self, world: World) -> None:
-        """Sign the owner's order."""
         await self.sign_unwind_order(world, OWNER, "WETH")
 
     async def sign_unwind_order(self, world: World, index: int, collateral: str) -> None:
