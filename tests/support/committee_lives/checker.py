@@ -134,7 +134,7 @@ class Checker:
 
         async def is_served() -> bool:
             await self.pages()
-            await self._net.publish(self._net.price_usd)  # a stop closes at a later price
+            await self._net.report_price(self._net.price_usd)  # a stop closes at a later price
             return not await traders.unserved()
 
         async def is_explained() -> bool:
