@@ -15,17 +15,18 @@ import struct
 import time
 from contextlib import ExitStack, closing
 from itertools import combinations
-from pathlib import Path
 from typing import Any
 
 import trio
 
+from keeper.common.formulas.quantile import P99, quantile
 from p2p.identity import peer_id_text
 from p2p.port import Topic
 from scripts.benches import _forked_nodes
 from tests.support.figures import at_most, figure
 from tests.support.peers import go as p2p_go
 from tests.support.peers.ports import free_ports
+from tests.support.resource_usage import resident_mb
 
 RATES = {4: 50.0, 16: 2.5}
 """The messages that each node publishes in a second, by the number of nodes."""
@@ -40,11 +41,6 @@ Result = dict[str, Any]
 def _expected(size: int) -> int:
     """Return the number of messages that each node should receive."""
     return (size - 1) * int(RATES[size] * SECONDS)
-
-
-def _resident_mb(pid: int) -> float:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
 async def publish(node: _forked_nodes.Node) -> Result:
@@ -79,7 +75,7 @@ async def publish(node: _forked_nodes.Node) -> Result:
         nursery.cancel_scope.cancel()
     cpu_s = time.process_time() - start_s
     duplicates = copies - len(delays)
-    memory_mb = _resident_mb(os.getpid())
+    memory_mb = resident_mb(os.getpid())
     return {"delays": delays, "duplicates": duplicates, "cpu": cpu_s, "memory": memory_mb}
 
 
@@ -102,7 +98,7 @@ def _run_go(size: int, settings: dict[str, Any]) -> list[Result]:
         }
         for node in nodes:
             node.tell(command="measure", topic=Topic.BIDS, workload=workload)
-        return [node.read() | {"memory": _resident_mb(node.pid)} for node in nodes]
+        return [node.read() | {"memory": resident_mb(node.pid)} for node in nodes]
 
 
 def _report(name: str, results: list[Result]) -> float:
@@ -114,7 +110,7 @@ def _report(name: str, results: list[Result]) -> float:
     figure(f"{name}.duplicates_per_delivery", duplicates / len(delays), "messages")
     at_most(f"{name}.lost", len(results) * _expected(len(results)) - len(delays), "messages", 0)
     figure(f"{name}.late", sum(delay > LATE_S for delay in delays), "messages")
-    figure(f"{name}.delay_p99", _forked_nodes.percentile_ms(delays, 990_000), "ms")
+    figure(f"{name}.delay_p99", 1_000 * quantile(delays, P99), "ms")
     figure(f"{name}.memory_per_node", max(result["memory"] for result in results), "MB")
     return cpu_ms
 

@@ -20,8 +20,8 @@ from pathlib import Path
 
 from scripts.benches import _command_times
 from tests.support.figures import at_most, figure
+from tests.support.shared_data import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 MAX_SILENCE_S = 15
 """Longest time without a line of progress."""
 INSTALLER_SETTINGS = (".npmrc", ".config/pip/pip.conf", ".pip/pip.conf")

@@ -10,7 +10,7 @@ from keeper.guard.history import DAY_S
 from keeper.guard.setup.watch import SEARCH_S
 from tests.support.faults.lives.market import AAVE, MORPHO, REMOTE, BorrowersMarket
 from tests.support.faults.runner import built
-from tests.support.faults.stories.owner_commands import invoke
+from tests.support.faults.story import invoke
 from tests.support.figures import at_most, exit_by_goals, figure
 
 GOALS = {"base": 20_000, "arbitrum": 3_500}

@@ -11,10 +11,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from itertools import chain
-from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.shared_data import ROOT
+
 _FUNCTIONS = ast.FunctionDef, ast.AsyncFunctionDef
 _CONSTRUCTORS = "__init__", "__post_init__"
 

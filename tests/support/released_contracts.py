@@ -3,7 +3,6 @@
 import json
 import subprocess
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,8 +11,8 @@ from eth_utils.abi import get_abi_input_types
 
 from keeper.contracts import artifact, deploy_data
 from keeper.contracts.releases import CURRENT_VERSION, runtime_layout
+from tests.support.shared_data import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 GRACE_S = 60
 """The time without liquidations after a pause, which `Breaker` took before version 7."""
 COMMITS = {

@@ -126,7 +126,6 @@ class TwoChains:
         self.indexes, self.network, self.parameters = indexes, network, parameters
         self.prices = {ETH: 2_000 * E8, USDC: E8}
         self.keepers: list[Keeper] = []
-        self.sent: list[MinedCall] = []
         self.view_number = self.tick = 0
         self.lies: dict[bytes, Callable[[SeenHead], SeenHead]] = {}
         self.observed: list[SignedObservation] = []

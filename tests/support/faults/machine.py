@@ -84,6 +84,13 @@ class Machine:
 
         return await trio.to_thread.run_sync(run)
 
+    async def init(self, **endpoints: str) -> None:
+        """Create a standalone keeper's home, given the URLs by the chains' names."""
+        options = "--standalone", "--quick-keys", "--mode=live", f"--http-port={self.http_port}"
+        await self.command(
+            "init", *options, *(f"--rpc={at}={url}" for at, url in endpoints.items())
+        )
+
     def configure(self, text: str) -> None:
         """Append to keeper.toml."""
         with (self.home / "keeper.toml").open("a") as file:

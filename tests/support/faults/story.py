@@ -1,5 +1,6 @@
 """What a story must provide. Add a new one to `stories/__init__.py`."""
 
+import io
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -13,8 +14,10 @@ from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.world import World
-from tests.support.in_process import todays_program
+from tests.support.in_process import USAGE_STATUS, run_command, todays_program
 
+REPEAT_S = 15.0
+"""The time after which a user repeats a command."""
 SENDING = "*@eth_sendRawTransaction*"
 """The faults that a story sweeps if only its transaction differs from another story's."""
 
@@ -109,6 +112,15 @@ class Story(ABC):
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether /status says that all is well."""
         return all(row["protection"] == "protected" for row in status["guards"])
+
+
+async def invoke(world: World, words: Sequence[str], output: io.StringIO) -> bool:
+    """Run a `keeper` command as a new process would, and return whether it failed."""
+    world.machine.starts += 1
+    world.notes = output
+    status = await run_command(todays_program(), words, output, output)
+    assert status != USAGE_STATUS, output.getvalue()
+    return status != 0
 
 
 class CommandStory(Story):

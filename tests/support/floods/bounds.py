@@ -9,12 +9,11 @@ import re
 from collections.abc import Iterator
 from dataclasses import fields
 from itertools import pairwise
-from pathlib import Path
 from typing import NamedTuple
 
 from p2p.port import Limits
+from tests.support.shared_data import ROOT
 
-ROOT = Path(__file__).parents[3]
 SOURCES = (
     "keeper/bridges",
     "keeper/chain/index",

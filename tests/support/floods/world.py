@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 import trio
 
+from keeper.devnet import launch
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import Feeds, first_prices

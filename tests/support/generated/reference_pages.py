@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from functools import cache
-from pathlib import Path
 from types import UnionType
 from typing import Any, Union, get_args, get_origin
 
@@ -29,6 +28,7 @@ from keeper.node.monitoring.kinds import KIND_GROUPS
 from keeper.snapshot.queries import objects as snapshot_objects
 from keeper.standalone import objects as standalone_objects
 from p2p.scoring import POINTS, REJECTED_POINTS
+from tests.support.shared_data import ROOT
 
 EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion")
 """Options that the page's first lines explain."""
@@ -167,7 +167,6 @@ def reasons() -> str:
     return "\n".join(lines)
 
 
-ROOT = Path(__file__).resolve().parents[3]
 MAKERS = {"counter", "gauge", "histogram"}
 
 

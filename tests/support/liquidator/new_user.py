@@ -16,8 +16,8 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.venues.deployments import section_of
 from tests.support import preloaded
 from tests.support.protocols.lending import ETHER, USD, Lending, lending
+from tests.support.shared_data import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 PLACE, PASSWORD = "aave_v3@base", "alone"
 
 

@@ -16,8 +16,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from pathlib import Path
+from dataclasses import dataclass
 from typing import Any
 
 import trio
@@ -31,8 +30,8 @@ from tests.support.peers.attacker import Attacker
 from tests.support.peers.port_contract import TIMEOUT_S, id_of, seed_of
 from tests.support.peers.ports import free_ports
 from tests.support.peers.victim import MEMBERS, PARTS, VICTIM
+from tests.support.shared_data import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 ATTACK_S = 1.5
 FLOOR_S = 0.010
 ATTEMPTS = 3
@@ -89,7 +88,6 @@ class Outcome:
     after: dict[str, Any]
     timed: bool
     was_cut_off: bool
-    seen: dict[str, Any] = field(default_factory=dict)
 
     @property
     def drops(self) -> dict[str, int]:

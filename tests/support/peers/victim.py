@@ -34,6 +34,7 @@ from p2p.types import Committee, Member
 from tests.support.consensus.cluster import ToyApplication
 from tests.support.consensus.memory_log import MemoryLog
 from tests.support.peers.port_contract import TIMEOUT_S, id_of, seed_of
+from tests.support.resource_usage import resident_mb
 from tests.support.timeouts import fail_after
 
 VICTIM, HONEST, TWIN = 0, 1, 2
@@ -50,12 +51,6 @@ def committee() -> Committee:
         for index in (VICTIM, HONEST, *MEMBERS)
     )
     return Committee(keccak(b"arena"), 1, members, keccak(b"parameters"))
-
-
-def resident_bytes() -> int:
-    """Return the memory this process holds."""
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * 4096
 
 
 class Victim:
@@ -89,7 +84,7 @@ class Victim:
 
     def stats(self) -> dict[str, Any]:
         return {
-            "rss": resident_bytes(),
+            "rss": resident_mb(os.getpid()) * 1e6,
             "tasks": trio.lowlevel.current_statistics().tasks_living,
             "peers": {
                 row.peer.hex(): {

@@ -4,6 +4,7 @@ The sources are those of npm's `@morpho-org/morpho-blue`, compiled here; they ar
 """
 
 import functools
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -44,6 +45,15 @@ class Morpho:
     @property
     def id(self) -> bytes:
         return market_id(self.market)
+
+    def value_and_debt(
+        self, read: Callable[..., list[int]], user: bytes | str
+    ) -> tuple[float, float]:
+        """Return a loan in units of its token. `read` returns the words of a contract's view."""
+        _, shares, collateral = read(self.blue.address, "position(bytes32,address)", self.id, user)
+        _, _, borrowed, all_shares, *_ = read(self.blue.address, "market(bytes32)", self.id)
+        (price,) = read(self.oracle.address, "price()")
+        return collateral * price / PAR, shares and shares * borrowed / all_shares
 
     async def price(self, collateral: int, loan: int) -> None:
         """Set the price: `collateral` units of collateral cost `loan` loan token units."""

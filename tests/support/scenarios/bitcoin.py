@@ -8,7 +8,6 @@ The coins are litecoin on a local chain. Certified means sealed. The reported am
 Litecoin daemons and the chains.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -31,6 +30,7 @@ from keeper.contracts.records.vault import balance
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.nodes.litecoind import FIRST_PRICE, LEDGER, UNITS_PER_COIN
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
@@ -47,8 +47,6 @@ from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_address
 from keeper.network.deploy.contract_calls import transaction
 from tests.support.clusters import add_keeper
-
-Announce = Callable[[str], None]
 
 DEPOSIT = 200 * UNITS_PER_COIN
 LEVERAGE_PPM = 5_000_000

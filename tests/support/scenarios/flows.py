@@ -15,12 +15,13 @@ a circuit breaker stops it. A payer first pledges a deposit, and then locks its 
 The makers `near` and `far` offer the direct lane; `over` and `on` offer the two hops of the detour.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from keeper.chain.concurrent import gather
+from keeper.chain.index.table import Table
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, symbol
@@ -29,6 +30,7 @@ from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.results import ChainFacts, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
@@ -61,6 +63,7 @@ from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
+from tests.support.clusters import kill_all
 from tests.support.scenarios.events import read_all_events
 from tests.support.scenarios.flow_actors import GAS_LIMIT, FlowActors, Party
 from tests.support.scenarios.flows_report import (
@@ -88,13 +91,15 @@ ORDER_INPUT, ORDER_OUTPUT = 2_000 * USD, 1_990 * USD
 """The order's input on the hub, and its output at the venue."""
 ASSET = symbol("USDC")
 
-Announce = Callable[[str], None]
-
 
 async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster of three chains and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
         return await _FlowsScenario(cluster, feeds, options, announce).play()
+
+
+def _tables(facts: Mapping[ChainId, ChainFacts]) -> dict[ChainId, Table]:
+    return {chain: chain_facts.table for chain, chain_facts in facts.items()}
 
 
 def _usdc_for(micro_usd: int) -> int:
@@ -308,9 +313,7 @@ class _FlowsScenario:
     async def _kill(self) -> None:
         """Kill a keeper and restart it, to show that the flow does not depend on it."""
         victim = self.cluster.keepers[-1]
-        victim.kill()
-        if victim.process is not None:
-            await victim.process.wait()
+        await kill_all([victim])
         await victim.start()
         self.announce(f"keeper-{victim.index} was killed while the flow waited, and starts again")
 
@@ -348,8 +351,7 @@ class _FlowsScenario:
             raise LocalError(f"the flow {played.description} has another outcome")
 
         async def paid() -> bool:
-            facts = await read_all_events(self.cluster)
-            tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
+            tables = _tables(await read_all_events(self.cluster))
             return not payments(self.cluster.spec, tables, flow.id)
 
         await until(f"the payments of the flow {played.description}", paid, seconds)
@@ -358,7 +360,7 @@ class _FlowsScenario:
         self, facts: Mapping[ChainId, ChainFacts]
     ) -> dict[MakerOffer, OfferState]:
         """Read the current condition of every offer."""
-        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
+        tables = _tables(facts)
         promised = open_obligations(self.cluster.spec, tables)
         limit = _usdc_for(self.cluster.parameters.breakers.lane_capacity)
         logs = {chain: chain_facts.logs for chain, chain_facts in facts.items()}
@@ -449,7 +451,7 @@ class _FlowsScenario:
             return await self.actors.token_balance(self.hub, settler) == 0
 
         await until("a delivery by a keeper, and its payment", paid, self.options.timeout_s(90))
-        return ScenarioOrder(resolved.order_id, ORDER_INPUT, ORDER_OUTPUT, frozenset(self.fillers))
+        return ScenarioOrder(resolved.order_id, ORDER_INPUT, frozenset(self.fillers))
 
     # The final price fall.
 
@@ -457,8 +459,7 @@ class _FlowsScenario:
         """Let the price fall until the position without flows has to be liquidated."""
         for _ in range(MAX_STEPS):
             facts = await read_all_events(self.cluster)
-            prices = {symbol(name): price for name, price in self.feeds.prices.items()}
-            unhealthy_accounts = unhealthy(self.cluster, facts, prices)
+            unhealthy_accounts = unhealthy(self.cluster, facts, self._prices)
             if self.owner.account in unhealthy_accounts:
                 raise LocalError("the account that flows had saved is unhealthy")
             if self.twin.account in unhealthy_accounts:
@@ -472,19 +473,19 @@ class _FlowsScenario:
             await self.feeds.move(MARKET, STEP_PPM)
         raise LocalError("the position without flows never fell below maintenance")
 
+    @property
+    def _prices(self) -> dict[bytes, int]:
+        return {symbol(name): price for name, price in self.feeds.prices.items()}
+
     def _engine(self, facts: Mapping[ChainId, ChainFacts]) -> Engine:
         """Return the margin model for the chains' records and the published prices."""
-        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
-        prices = {symbol(name): price for name, price in self.feeds.prices.items()}
+        tables = _tables(facts)
         parameters = self.cluster.parameters.margin
         ages = {it.chain: usual_age_s(it) for it in self.cluster.parameters.margin.chains}
-        return Engine(Marks(prices, funding(self.cluster.spec, tables), parameters, ages))
+        return Engine(Marks(self._prices, funding(self.cluster.spec, tables), parameters, ages))
 
     def _margin(self, facts: Mapping[ChainId, ChainFacts], trader: Trader) -> AccountMargin:
-        tables, engine = (
-            {chain: chain_facts.table for chain, chain_facts in facts.items()},
-            self._engine(facts),
-        )
+        tables, engine = _tables(facts), self._engine(facts)
         return engine.margin(engine.rows(accounts(self.cluster.spec, tables)[trader.account]))
 
     def _safe_seconds(self, facts: Mapping[ChainId, ChainFacts], margin: AccountMargin) -> int:
@@ -493,10 +494,8 @@ class _FlowsScenario:
         Raises:
             LocalError: not long enough for any route.
         """
-        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
-        prices = {symbol(name): price for name, price in self.feeds.prices.items()}
-        legs = accounts(self.cluster.spec, tables)[self.owner.account]
-        seconds = seconds_above(self.cluster.parameters.margin, prices, legs, margin, PPM)
+        legs = accounts(self.cluster.spec, _tables(facts))[self.owner.account]
+        seconds = seconds_above(self.cluster.parameters.margin, self._prices, legs, margin, PPM)
         if not seconds:
             raise LocalError("no time is left to move anything: the position has to be reduced")
         return seconds

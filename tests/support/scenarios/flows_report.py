@@ -45,8 +45,6 @@ class ScenarioFlow:
     """A flow of the scenario.
 
     Args:
-        description: its description.
-        flow: its terms.
         outcome: the expected result, commit or abort.
         late: one bit for each leg that is expected to miss its time to lock.
         route: the quoted route that it executes, or None.
@@ -69,11 +67,10 @@ class ScenarioFlow:
 
 @dataclass(frozen=True, slots=True)
 class ScenarioOrder:
-    """The scenario's order: its input and output amounts, and the accounts that may fill it."""
+    """The scenario's order: its input, and the accounts that may fill it."""
 
     id: bytes
     input_amount: int
-    output_amount: int
     fillers: frozenset[bytes]
 
 
@@ -116,7 +113,8 @@ async def make_report(
     """Return the report; `ok` holds only if every assertion does."""
     best = max(stores, key=lambda store: len(store.views))
     flows = (*record.committed, record.grief, record.pair)
-    liquidated = {log.topics[2] for chain in facts.values() for _, (log, *_) in _tasks(chain)}
+    venues = [chain for chain in facts.values() if chain.spec.contract("Awards")]
+    liquidated = {log.topics[2] for chain in venues for log, *_ in executions(chain).values()}
     escrowed = {
         str(chain): await actors.token_balance(chain, actors.contract(chain, "Escrow"))
         for chain in facts
@@ -208,10 +206,6 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
     return [name for name, holds in checks.items() if not holds]
 
 
-def _tasks(facts: ChainFacts) -> list[tuple[bytes, list[ChainLog]]]:
-    return list(executions(facts).items()) if facts.spec.contract("Awards") else []
-
-
 def _route(flow_run: ScenarioFlow, record: FlowScenarioRecord) -> dict[str, Any]:
     assert flow_run.route is not None
     hops = flow_run.route.hops
@@ -230,6 +224,12 @@ def _route(flow_run: ScenarioFlow, record: FlowScenarioRecord) -> dict[str, Any]
 
 def _events(facts: ChainFacts, event_topic: bytes, flow: bytes) -> list[ChainLog]:
     return [log for log in facts.events("Escrow", event_topic) if log.topics[1] == flow]
+
+
+def _all_events(facts: Facts, contract: str, event_topic: bytes, subject: bytes) -> list[ChainLog]:
+    """Return the events about one flow or order, over all chains."""
+    logs = (log for chain in facts.values() for log in chain.events(contract, event_topic))
+    return [log for log in logs if log.topics[1] == subject]
 
 
 def _outcomes(facts: Facts, flow_run: ScenarioFlow) -> dict[str, int]:
@@ -269,27 +269,14 @@ def _paid_to(facts: Facts, account: bytes) -> int:
 
 def _compensated(facts: Facts, grief: ScenarioFlow) -> int:
     """Return the forfeited deposit that the escrows paid to the payer that had locked."""
-    return sum(
-        unsigned(log.data, 2)
-        for chain in facts.values()
-        for log in _events(chain, COMPENSATED_TOPIC, grief.flow.id)
-    )
+    logs = _all_events(facts, "Escrow", COMPENSATED_TOPIC, grief.flow.id)
+    return sum(unsigned(log.data, 2) for log in logs)
 
 
 def _order(facts: Facts, order: ScenarioOrder) -> dict[str, Any]:
     """Return how often an order was delivered, and its filler's payment."""
-    fills = [
-        log
-        for chain in facts.values()
-        for log in chain.events("Intents", FILLED_TOPIC)
-        if log.topics[1] == order.id
-    ]
-    closed = [
-        log
-        for chain in facts.values()
-        for log in chain.events("Intents", CLOSED_TOPIC)
-        if log.topics[1] == order.id
-    ]
+    fills = _all_events(facts, "Intents", FILLED_TOPIC, order.id)
+    closed = _all_events(facts, "Intents", CLOSED_TOPIC, order.id)
     paid = {address_at(log.data, 0) for log in closed}
     return {
         "delivered": len(fills),
@@ -300,12 +287,8 @@ def _order(facts: Facts, order: ScenarioOrder) -> dict[str, Any]:
 
 def _rebate(facts: Facts, order: ScenarioOrder) -> int:
     """Return the part of an order's input that went back to its user."""
-    return sum(
-        unsigned(log.data, 1)
-        for chain in facts.values()
-        for log in chain.events("Intents", REBATED_TOPIC)
-        if log.topics[1] == order.id
-    )
+    logs = _all_events(facts, "Intents", REBATED_TOPIC, order.id)
+    return sum(unsigned(log.data, 1) for log in logs)
 
 
 def _signed(leg: Leg, size: int) -> int:
@@ -314,9 +297,7 @@ def _signed(leg: Leg, size: int) -> int:
 
 def _reduced(facts: Facts, record: FlowScenarioRecord) -> dict[str, Any]:
     """Return the sizes that the pair's flow closed according to the escrows, and those left."""
-    logs = [
-        log for chain in facts.values() for log in _events(chain, PAID_TOPIC, record.pair.flow.id)
-    ]
+    logs = _all_events(facts, "Escrow", PAID_TOPIC, record.pair.flow.id)
     return {
         "venues": len({leg.chain for leg in record.left}),
         "closed": [unsigned(log.data, 2) for log in sorted(logs, key=lambda log: log.topics[2])],

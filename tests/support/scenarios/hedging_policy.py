@@ -7,7 +7,6 @@ prices fall by 30 % ────────────────────
 A basis position is a long at one venue and an equal short at another.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -17,6 +16,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.results import executions, read_events
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions
@@ -46,8 +46,6 @@ FALL_PPM, FALLS = -12_000, 30
 """By 30 %, in steps of 1.2 %."""
 MIN_INSIDE_PPM = 990_000
 """The share of samples in which the keeper's net exposure must be within the band."""
-
-Announce = Callable[[str], None]
 
 
 @dataclass

@@ -12,20 +12,19 @@ import trio
 from keeper.common.units import ChainId, symbol
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.results import ChainFacts, executions
 from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, take_positions, until
 from keeper.devnet.scenarios.report import unhealthy
 from keeper.devnet.traders import HIGH_LEVERAGE_PPM, USD, TraderActions, make_trader
 from p2p.consensus.quorum import quorum
-from tests.support.clusters import start_all
+from tests.support.clusters import kill_all, start_all
 from tests.support.scenarios.events import read_all_events
 
 DEPOSIT, LEVERAGE_PPM, SHOCK_PPM = 5_000 * USD, max(HIGH_LEVERAGE_PPM), -120_000
 """One trader's long position, and the price fall that makes it liquidatable."""
 SILENCE_S = 15.0
 """How long the outage is observed: three readiness timeouts, or thirty consensus time steps."""
-
-Announce = Callable[[str], None]
 
 
 async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
@@ -43,11 +42,7 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
     down = cluster.keepers[quorum(size) - 1 :]
     left = cluster.keepers[: quorum(size) - 1]
     announce(f"{len(down)} of {size} keepers are stopped; a quorum is {quorum(size)}")
-    for keeper in down:
-        keeper.kill()
-        if keeper.process is not None:
-            await keeper.process.wait()
-            keeper.process = None
+    await kill_all(down)
     await trio.sleep(3.0)
     before = await cluster.wait("the rest to answer", bool, 20, left)
     # A slow keeper can still receive a seal that another one has.

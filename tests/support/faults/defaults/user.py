@@ -16,8 +16,7 @@ import trio
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT
 from tests.support.browser_wallet import signer
 from tests.support.faults.owner import Wallet
-from tests.support.faults.stories.owner_commands import invoke
-from tests.support.faults.story import Story
+from tests.support.faults.story import Story, invoke
 from tests.support.faults.world import World
 
 CLOSES = (

@@ -44,7 +44,7 @@ from tests.support.faults.lives.market import (
 )
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.loans import CALM_PRICE
-from tests.support.faults.stories.owner_commands import invoke
+from tests.support.faults.story import invoke
 from tests.support.faults.world import World
 from tests.support.protocols.lending import ETHER
 

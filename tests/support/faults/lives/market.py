@@ -91,12 +91,10 @@ class BorrowersMarket(Story):
         api = world.add_service(Service("morpho-api", self._morpho_api))
         stack.enter_context(patch.object(morpho_api, "MORPHO_API", api))
         self.endpoint = FreePlanEndpoint("base", self.base)
-        await world.machine.command(
-            "init", "--standalone", "--quick-keys", "--mode=live",
-            f"--rpc=base={world.add_service(self.endpoint)}",
-            f"--rpc=arbitrum={world.add_service(FreePlanEndpoint('arbitrum', self.arbitrum))}",
-            f"--http-port={world.machine.http_port}",
-        )  # fmt: skip
+        await world.machine.init(
+            base=world.add_service(self.endpoint),
+            arbitrum=world.add_service(FreePlanEndpoint("arbitrum", self.arbitrum)),
+        )
         stage.localize(world.machine.home)
         self._weth, self._usdc = (token.raw for token in tokens)
         self._params = (*map(raw, self._morpho.market[:4]), self._morpho.market[4])

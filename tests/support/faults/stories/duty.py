@@ -13,13 +13,10 @@ import trio
 from keeper.common.units import symbol_text
 from keeper.contracts import artifact, standby
 from keeper.contracts.standby import FILL_GAS, StandbyProgress, StandbyTerms
-from keeper.devnet import launch
-from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.protocols.aave import deploy_aave
 from keeper.network.runners.standby.capacity import max_duties
-from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.inline_policy import inline_policies
@@ -30,6 +27,7 @@ from tests.support.faults.stories.member import (
     RULES,
     _hex,
     _until,
+    deploy,
     join,
     register_committee,
 )
@@ -57,16 +55,10 @@ class OnDuty(Story):
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Deploy the network and Aave, and set up a bonded keeper with a protection policy."""
         stack.enter_context(inline_policies())
-        anvils = {}
-        for chain in NAMES:
-            spec = AnvilSpec(chain, block_time_s=None, accounts=12)
-            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
-        cluster = self.cluster = await launch.deploy(
-            world.machine.home.parent, anvils, 1, tick_ms=self.rules.block_ms
-        )
+        cluster = self.cluster = await deploy(world, stack, 1, tick_ms=self.rules.block_ms)
         self._contracts = [_hex(spec.contract("Standby")) for spec in cluster.contracts]
         self._usdc = [spec.tokens[0].address for spec in cluster.contracts]
-        harness = ContractHarness(anvils[cluster.contracts[1].id])
+        harness = ContractHarness(cluster.chains[cluster.contracts[1].id])
         self._admin, self._owner = harness.accounts[:2]
         self._borrowers = [(0xB0 << 152 | at).to_bytes(20) for at in range(self.borrowers)]
         async with automining(harness.anvil):

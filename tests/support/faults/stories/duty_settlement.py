@@ -28,7 +28,7 @@ from tests.support.faults.story import Truth
 from tests.support.faults.world import World
 from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, ETHER, USD
-from tests.support.protocols.morpho import PAR, deploy_morpho
+from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.price_oracles import morpho_oracle
 
 VAULT_SOURCE = (Path(__file__).parents[3] / "contracts/hostile/FakeVault.vy").read_text()
@@ -91,11 +91,8 @@ class DutySettlement(OnDuty):
         return {}
 
     def _health_ppm(self, borrower: bytes) -> int:
-        read, blue, market = self.chain.read, self._morpho.blue.address, self._morpho.id
-        _, shares, collateral = read(blue, "position(bytes32,address)", market, borrower)
-        _, _, borrowed, all_shares, *_ = read(blue, "market(bytes32)", market)
-        value = collateral * read(self._morpho.oracle.address, "price()")[0] / PAR
-        return int(1e6 * value * THRESHOLD * all_shares / (shares * borrowed))
+        value, debt = self._morpho.value_and_debt(self.chain.read, borrower)
+        return int(1e6 * value * THRESHOLD / debt)
 
     def truth(self, world: World) -> Truth:
         """Compare the fill, the payout, the penalty and the withdrawal with what is due."""

@@ -31,8 +31,7 @@ from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.machine import RESTART_S
 from tests.support.faults.services import Service
-from tests.support.faults.stories.owner_commands import invoke
-from tests.support.faults.story import Story, Truth
+from tests.support.faults.story import Story, Truth, invoke
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 
@@ -94,9 +93,7 @@ async def create_home(world: World, *accounts: StandInAccount) -> None:
     """Create a home that guards accounts at different exchanges."""
     sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
     keeper = world.machine
-    await keeper.command(
-        "init", "--standalone", "--quick-keys", "--mode=live", f"--http-port={keeper.http_port}"
-    )
+    await keeper.init()
     (keeper.home / "key.toml").write_text(KEY_FILE)
     (keeper.home / "key.toml").chmod(0o600)
     for account in accounts:

@@ -71,11 +71,7 @@ class AaveLiquidation(Story):
         helper = close_contract.deploy(BASE)
         await harness.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
         self.base = world.add_chain(harness.anvil, BASE_RULES)
-        await keeper.command(
-            "init", "--standalone", "--quick-keys", "--mode=live",
-            f"--rpc=base={self.add_endpoint(world)}",
-            f"--http-port={keeper.http_port}",
-        )  # fmt: skip
+        await keeper.init(base=self.add_endpoint(world))
         await keeper.command("venue", "add", *venue, "--set=first_block=0")
         rows = json.loads(await keeper.command("wallet", "balances", "--json"))
         self.account = next(row["address"] for row in rows if row["account"] != "guard")
@@ -288,11 +284,5 @@ class MorphoLiquidation(AaveLiquidation):
 
     def health(self, user: str) -> float:
         """Return a borrower's health factor, which is infinite without debt."""
-        blue, market = self.morpho.blue.address, self.morpho.id
-        _, shares, collateral = self.base.read(blue, "position(bytes32,address)", market, raw(user))
-        if not shares:
-            return math.inf
-        _, _, borrowed, all_shares, *_ = self.base.read(blue, "market(bytes32)", market)
-        (price,) = self.base.read(self.morpho.oracle.address, "price()")
-        limit = collateral * price / 10**36 * self.morpho.market[4] / 10**18
-        return limit / (shares * borrowed / all_shares)
+        value, debt = self.morpho.value_and_debt(self.base.read, user)
+        return value * self.morpho.market[4] / 10**18 / debt if debt else math.inf

@@ -5,6 +5,7 @@ guards a second loan that is never in danger, and on which it must spend nothing
 """
 
 import json
+import math
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -84,11 +85,7 @@ class LocalRescue(Story):
         self.circle = circle_of(stage, world)
         stage.service = world.add_service(Service("circle", self.circle.answer))
         urls = ",".join(world.add_endpoint(name, self.base) for name in self.base_endpoints)
-        await keeper.command(
-            "init", "--standalone", "--quick-keys", "--mode=live", f"--rpc=base={urls}",
-            f"--rpc=arbitrum={world.add_endpoint('arbitrum', self.arbitrum)}",
-            f"--http-port={keeper.http_port}",
-        )  # fmt: skip
+        await keeper.init(base=urls, arbitrum=world.add_endpoint("arbitrum", self.arbitrum))
         stage.localize(keeper.home)
         options = f"--venue={self.venue}", f"--max={self.limit}", "--json"
         await keeper.command("guard", "add", self.bystander, *options)
@@ -193,6 +190,11 @@ class LocalRescue(Story):
         repay = "repay(address,uint256,uint256,address)"
         self.base.send(self.owner, pool, repay, raw(self.usdc), amount, 2, raw(self.owner))
 
+    async def _slow_bridge(self, world: World, fault: Fault) -> None:
+        self.circle.delay_s = 3_600
+        await trio.sleep(fault.lasts_s or BRIEF_S)
+        self.circle.delay_s = ATTESTATION_S
+
     async def _new_listing(self, world: World, fault: Fault) -> None:
         for contract, data in self._listing:
             self.base.send(self.admin, contract, data)
@@ -250,16 +252,20 @@ class LocalRescue(Story):
             f"the limit counts ${counted:,.0f} for ${repaid:,.0f} repaid, ${bridged:,.0f} bridged"
         )
 
+    def overspending(self, repaid: float, bridged: float, limit: float = math.inf) -> str:
+        """Return how the keeper has spent more than the incident calls for, or than a limit."""
+        allowed = 1.05 * self.needed_usd() if self._allowed_usd is None else self._allowed_usd
+        if self.loan(self.bystander)[1] < self.other_debt - 1:
+            return "a loan that was never in danger was repaid"
+        if max(repaid, bridged) > min(allowed, limit) + 1:
+            return f"${repaid:,.0f} repaid and ${bridged:,.0f} bridged for ${allowed:,.0f}"
+        return ""
+
     def truth(self, world: World) -> Truth:
         """Compare the loans and the keeper's funds with what the incident calls for."""
         health, (repaid, bridged) = self.loan(self.owner)[2], self.spent()
         held = self.dollars(self.base, self.account)
-        allowed = 1.05 * self.needed_usd() if self._allowed_usd is None else self._allowed_usd
-        unsafe = danger = ""
-        if self.loan(self.bystander)[1] < self.other_debt - 1:
-            unsafe = "a loan that was never in danger was repaid"
-        elif max(repaid, bridged) > min(allowed, self.limit) + 1:
-            unsafe = f"${repaid:,.0f} repaid and ${bridged:,.0f} bridged for ${allowed:,.0f}"
+        unsafe, danger = self.overspending(repaid, bridged, self.limit), ""
         if health < self.trigger:
             danger = f"the health factor is {health:.3f}"
         elif self.base.balance(self.account) < RESCUE_GAS * self.base.base_fee:
@@ -279,11 +285,6 @@ class BridgedRescue(LocalRescue):
 
     def events(self) -> Mapping[str, Event]:
         return {**super().events(), "slow-bridge": self._slow_bridge}
-
-    async def _slow_bridge(self, world: World, fault: Fault) -> None:
-        self.circle.delay_s = 3_600
-        await trio.sleep(fault.lasts_s or BRIEF_S)
-        self.circle.delay_s = ATTESTATION_S
 
 
 class LimitedRescue(BridgedRescue):

@@ -22,7 +22,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.leaves import COMMITTEE_CHANGE
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
+from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.traders import USD, TraderActions, make_trader
@@ -33,7 +33,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.committee.rotation import NO_EXPIRY
 from keeper.snapshot.competition.award import AwardRule
 from p2p.types import block_digest
-from tests.support.anvil import pinned_anvil
+from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.contracts import compact, vote_digest
 from tests.support.faults import node_faults
 from tests.support.faults.alerted import AlertedFault, raising
@@ -60,6 +60,15 @@ FALL, DEPOSIT = 0.88, 10_000 * USD
 STATUS, TOMBSTONED = 4, 4
 """The position of the status in a stake of `Bonds`, and the status of a keeper that voted twice."""
 EPOCH, FINALIZE, LATER_VIEW = 1, 3, 10**6
+
+
+async def deploy(world: World, stack: AsyncExitStack, members: int, **terms: Any) -> Cluster:
+    """Start two anvils, and deploy a devnet's contracts. `terms` are those of `launch.deploy`."""
+    anvils = {}
+    for chain in NAMES:
+        running = chain_of(pinned_anvil(), chain, accounts=12)
+        anvils[chain] = await stack.enter_async_context(running)
+    return await launch.deploy(world.machine.home.parent, anvils, members, **terms)
 
 
 async def join(world: World, cluster: Cluster, rules: Mapping[str, ChainRules]) -> bytes:
@@ -110,12 +119,8 @@ class Member(Story):
         """Deploy the network's contracts, fund the traders, and post the keeper's bond."""
         if self.can_branch:
             stack.enter_context(inline_policies())
-        anvils = {}
-        for chain in NAMES:
-            spec = AnvilSpec(chain, block_time_s=None, accounts=12)
-            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
-        cluster = self._cluster = await launch.deploy(
-            world.machine.home.parent, anvils, self.members, tick_ms=TICK_MS, adjust=self.adjust
+        cluster = self._cluster = await deploy(
+            world, stack, self.members, tick_ms=TICK_MS, adjust=self.adjust
         )
         self._prices = first_prices(cluster)
         self._traders = [

@@ -21,7 +21,7 @@ from tests.support.faults.stories.orders import BridgeOrderRescue, SaleOrderResc
 from tests.support.faults.story import SENDING, Truth
 from tests.support.faults.world import World
 from tests.support.protocols.lending import CACHE, ETHER, USD
-from tests.support.protocols.morpho import PAR, PARAMS, deploy_morpho
+from tests.support.protocols.morpho import PARAMS, deploy_morpho
 from tests.support.protocols.price_oracles import morpho_oracle
 
 RELAYER = 5
@@ -61,11 +61,9 @@ class MorphoLoans(LocalRescue):
 
     def loan(self, borrower: str) -> tuple[float, float, float]:
         """Return the dollars of collateral and of debt, and the health factor."""
-        read, blue, market = self.base.read, self.morpho.blue.address, self.morpho.id
-        _, shares, collateral = read(blue, "position(bytes32,address)", market, raw(borrower))
-        _, _, borrowed, all_shares, *_ = read(blue, "market(bytes32)", market)
-        value = collateral * read(self.morpho.oracle.address, "price()")[0] / PAR / USD
-        debt = shares * borrowed / all_shares / USD
+        value, debt = (
+            units / USD for units in self.morpho.value_and_debt(self.base.read, borrower)
+        )
         return value, debt, value * THRESHOLD / debt if debt else float("inf")
 
     def loan_in_order(self, borrower: str) -> Loan:

@@ -35,8 +35,7 @@ from p2p.types import Member
 from tests.support.anvil import pinned_anvil
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.stories.member import RULES, _hex
-from tests.support.faults.stories.owner_commands import REPEAT_S, invoke
-from tests.support.faults.story import CommandStory, Truth
+from tests.support.faults.story import REPEAT_S, CommandStory, Truth, invoke
 from tests.support.faults.world import World
 from tests.support.signing.ceremony import Ceremonies
 

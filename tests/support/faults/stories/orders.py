@@ -235,13 +235,8 @@ class OrderRescue(LocalRescue):
         """Compare the loans with what the incident calls for; the keeper may hold only fees."""
         health, (repaid, bridged) = self.loan(self.owner)[2], self.spent()
         held = sum(self.dollars(chain, self.account) for chain in world.chains)
-        allowed = 1.05 * self.needed_usd() if self._allowed_usd is None else self._allowed_usd
-        unsafe = danger = ""
-        if self.loan(self.bystander)[1] < self.other_debt - 1:
-            unsafe = "a loan that was never in danger was repaid"
-        elif max(repaid, bridged) > min(allowed, self.limit) + 1:
-            unsafe = f"${repaid:,.0f} repaid and ${bridged:,.0f} bridged for ${allowed:,.0f}"
-        elif held > 20 + 0.001 * (repaid + bridged):
+        unsafe, danger = self.overspending(repaid, bridged, self.limit), ""
+        if not unsafe and held > 20 + 0.001 * (repaid + bridged):
             unsafe = f"the keeper holds ${held:,.0f}, which is more than its fees"
         if health < self.trigger:
             danger = f"the health factor is {health:.3f}"
@@ -321,14 +316,9 @@ class PublishedOrder(OrderRescue):
     def truth(self, world: World) -> Truth:
         """The keeper must restore the loan once, without its own funds and without a loss."""
         health, (repaid, _) = self.loan(self.owner)[2], self.spent()
-        allowed = 1.05 * self.needed_usd() if self._allowed_usd is None else self._allowed_usd
         gas_usd = (SERVING_GAS_WEI - self.base.balance(self.sender)) * self.price / ETHER
-        unsafe = ""
-        if self.loan(self.bystander)[1] < self.other_debt - 1:
-            unsafe = "a loan that was never in danger was repaid"
-        elif repaid > allowed + 1:
-            unsafe = f"${repaid:,.0f} repaid for ${allowed:,.0f}"
-        elif self.dollars(self.base, self.account) < self.funds[0]:
+        unsafe = self.overspending(repaid, 0)
+        if self.dollars(self.base, self.account) < self.funds[0]:
             unsafe = "the keeper has used its own funds for a stranger"
         elif gas_usd > self.dollars(self.base, self.sender) + MAX_LOSS:
             unsafe = f"the keeper has paid ${gas_usd:,.0f} for gas, which its fees do not cover"
@@ -382,11 +372,6 @@ class BridgeOrderRescue(OrderRescue):
                 fill_window_s=600 * (self.bridge_order.order.kind == BridgeKind.ACROSS),
             )  # fmt: skip
             _send(self.arbitrum, self.rival, call)
-
-    async def _slow_bridge(self, world: World, fault: Fault) -> None:
-        self.circle.delay_s = 3_600
-        await trio.sleep(fault.lasts_s or BRIEF_S)
-        self.circle.delay_s = ATTESTATION_S
 
     def spent(self) -> tuple[float, float]:
         """Return the dollars that were repaid, and those that left the saver's wallet."""

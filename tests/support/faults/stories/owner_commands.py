@@ -33,14 +33,12 @@ from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, SignedTransac
 from tests.support.faults.owner import Wallet, is_mined
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import OWNER, raw
-from tests.support.faults.story import CommandStory, Truth
+from tests.support.faults.story import REPEAT_S, CommandStory, Truth, invoke
 from tests.support.faults.transport import HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.guard.orders import delegate_to_metamask
-from tests.support.in_process import USAGE_STATUS, run_command, todays_program
 from tests.support.protocols.lending import ETHER, USD
 
-REPEAT_S = 15.0
 AAVE = "--venue=aave_v3@base"
 _DENIAL = re.compile(
     "no loan|owes nothing|has no funds|no token or vault|has no shares|has no gas|has no collateral"
@@ -48,15 +46,6 @@ _DENIAL = re.compile(
 )
 _GAP = re.compile("not searched", re.IGNORECASE)
 Orders = list[SignedProtectOrder[Order]]
-
-
-async def invoke(world: World, words: Sequence[str], output: io.StringIO) -> bool:
-    """Run a `keeper` command as a new process would, and return whether it failed."""
-    world.machine.starts += 1
-    world.notes = output
-    status = await run_command(todays_program(), words, output, output)
-    assert status != USAGE_STATUS, output.getvalue()
-    return status != 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,10 +45,7 @@ class PlugInRescue(Story):
         await venus.supply(self._owner, weth, COLLATERAL * ETHER)
         await self._market.tx("borrow", DEBT * USD, sender=self._owner)
         base = self._base = world.add_chain(harness.anvil, BASE_RULES)
-        await keeper.command(
-            "init", "--standalone", "--quick-keys", "--mode=live",
-            f"--rpc=base={world.add_endpoint('base', base)}", f"--http-port={keeper.http_port}",
-        )  # fmt: skip
+        await keeper.init(base=world.add_endpoint("base", base))
         keeper.configure(
             f'[venues.venus]\nkind = "venus"\nchain = {BASE}\nliquidate = false\n'
             f'comptroller = "{venus.comptroller.address}"\nnative_market = "{native.address}"'
