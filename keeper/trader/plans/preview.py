@@ -50,8 +50,8 @@ class OrderPreview:
         wait_s: the expected time until the fill, including any wait for credit and other orders.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
             It is 0 while members read exchanges.
-        warning: names a conflict with an open request, a slow credit, a close's stopped market, or
-            a trigger's order that keepers leave unfilled.
+        warning: names a conflict with an open request, a slow credit, a close's stopped market, a
+            trigger's order that keepers leave unfilled, or an expected charge.
         unknown: that of `MarginAccountState`.
         payment: how losses are paid, if the account holds other tokens than dollars.
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
@@ -193,6 +193,7 @@ def preview_order(
     stop = stop_warning(connection, chain, market.name) if close or closed else ""
     warnings = [credit.warning, credit.delay, stop] if credit else [stop]
     warnings += (f"this does not count {trade}, which keepers leave unfilled" for trade in left)
+    warnings += (f"{charge}; these figures count it" for charge in inputs.state.charges)
     return OrderPreview(
         chain.id,
         market.name,

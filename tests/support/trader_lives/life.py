@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from fractions import Fraction
+from typing import Any
 
 import trio
 
@@ -60,6 +61,7 @@ SENT_S = 40
 CREDIT_S = 60
 """An order has been sent after this time, unless its credit waits for finality."""
 _UNHEDGED = re.compile(r"UNHEDGED: .*? and ([\d,.]+) of the \w+ on chain [\d and]+ is still open")
+_CHARGE = re.compile(r"expected to charge \$([\d,.]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +104,12 @@ class Start:
         return is_quoted and random.Random(f"books {self.seed}").random() >= WITHOUT_EXCHANGES
 
 
+def _charged(warnings: Sequence[str], shown: Mapping[str, Any]) -> float:
+    """Return the health that the charges in some warnings take from an account."""
+    dollars = sum(float(text.replace(",", "")) for text in _CHARGE.findall(" ".join(warnings)))
+    return float(dollars * PPM / shown["requirement_uusd"]) if dollars else 0
+
+
 class Life:
     """The actions of one owner. Loans and withdrawals go on during the later actions."""
 
@@ -119,8 +127,9 @@ class Life:
         """The chain of the first deposits."""
         self._has_lent = False
         self._has_needed_round = False
-        self._promised: dict[str, int | None] = {}
-        """The healths that the client gave for the last trade, until that is final."""
+        self._promised: dict[str, tuple[int | None, float]] = {}
+        """The healths that the client gave for the last trade, until that is final. With each is
+        the health that it has deducted for a charge that it names, and that keepers may waive."""
         self._promised_at: tuple[int, float, int] = 0, 0.0, 0
 
     def actions(self, first: Sequence[str] = ()) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -534,10 +543,14 @@ class Life:
         is_filled = change and attempt.state == "completed"  # a trigger can also cause the change
         if preview and is_filled and is_alone and not is_quiet and self.world.member.process:
             satoshis = await self._satoshis()
-            shown = (await self.owner.show())["health_ppm"]
-            self._promised = {"show after a fill": shown}
+            state = await self.owner.show()
+            shown = state["health_ppm"]
+            self._promised = {"show after a fill": (shown, _charged(state["warnings"], state))}
             if ether == self._ether():
-                self._promised["a preview"] = preview["health_ppm"]
+                self._promised["a preview"] = (
+                    preview["health_ppm"],
+                    _charged([preview["warning"]], state),
+                )
             else:  # the paid ether had a haircut, so the health has risen since the preview
                 self.checker.note("keepers have collected a loss in ether meanwhile")
                 is_lower = preview["health_ppm"] <= shown * (1 + HEALTH_TOLERANCE)
@@ -680,8 +693,8 @@ class Life:
             await self.watcher.compare_final(health)
             # A loss that keepers collect in coins raises the health, by the coins' haircut.
             state = self.checker.changes(), self.world.price, await self._satoshis()
-            for source, health_ppm in promised.items() if state == self._promised_at else ():
-                self.checker.compare_health(source, health_ppm, health)
+            for source, (ppm, charged) in promised.items() if state == self._promised_at else ():
+                self.checker.compare_health(source, ppm, health - charged, health)
         return None if self.checker.changes(unfinal=True) else health
 
     async def compare(self) -> None:
