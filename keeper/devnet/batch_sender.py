@@ -155,6 +155,16 @@ class BatchSender:
         return mined
 
 
+async def head_number(rpc: Rpc) -> int:
+    """Return the number of a chain's newest block."""
+    return int(await rpc.call("eth_blockNumber"), 16)
+
+
+async def block_time(rpc: Rpc, tag: str = "latest") -> int:
+    """Return the timestamp of a block."""
+    return int((await rpc.call("eth_getBlockByNumber", [tag, False]))["timestamp"], 16)
+
+
 async def _fee_offer(rpc: Rpc) -> FeeOffer:
     price, tip = await rpc.batch([("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())])
     if isinstance(price, RpcError):

@@ -20,6 +20,7 @@ import trio
 
 from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
+from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
@@ -56,6 +57,25 @@ def keeper_command() -> list[str]:
     return [sys.executable, "-m", "keeper"]
 
 
+async def command(home: Path, *arguments: str) -> str:
+    """Run a `keeper` command on a home and return what it prints.
+
+    Raises:
+        LocalError: it failed.
+    """
+    line = [*keeper_command(), *arguments, "--home", str(home)]
+    result = await trio.run_process(line, check=False, capture_stdout=True, capture_stderr=True)
+    if result.returncode != 0:
+        stderr = result.stderr.decode().strip()
+        raise LocalError(f"keeper {' '.join(arguments[:2])}: {stderr}", where=str(home))
+    return result.stdout.decode()
+
+
+def write_key(path: Path, secret: bytes) -> None:
+    """Write a test key into a file that only its owner can read."""
+    replace_file(path, f"{secret.hex()}\n".encode(), 0o600)
+
+
 @dataclass(slots=True)
 class KeeperProcess:
     """One keeper: its home, its ports, and the process while it runs."""
@@ -77,22 +97,20 @@ class KeeperProcess:
 
     async def start(self) -> None:
         """Run `keeper run` on this home. `--quick-keys` selects weak, fast key encryption."""
+        options = "--home", str(self.home), "--quick-keys", "--log-json"
+        level = os.environ.get("KEEPER_LOG_LEVEL", "info")
+        await self._open([*self.command, "run", *options, "--log-level", level])
+
+    async def _open(self, line: Sequence[str], **options: Any) -> None:
+        """Start a process whose output goes to the home's log."""
         with (self.home / "keeper.log").open("ab") as output:
             self.process = await trio.lowlevel.open_process(
-                [
-                    *self.command,
-                    "run",
-                    "--home",
-                    str(self.home),
-                    "--quick-keys",
-                    "--log-json",
-                    "--log-level",
-                    os.environ.get("KEEPER_LOG_LEVEL", "info"),
-                ],
+                line,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
                 start_new_session=self.is_detached,
+                **options,
             )
         if self.niceness:
             os.setpriority(os.PRIO_PROCESS, self.process.pid, os.nice(0) + self.niceness)
@@ -105,9 +123,10 @@ class KeeperProcess:
             self.process.send_signal(signal.SIGKILL)
 
     async def stop(self) -> None:
-        """Terminate the process, and kill it if it does not exit in time."""
+        """Terminate the process, and kill it if it does not exit in time, also when cancelled."""
         if self.process is not None:
-            await stop_process(self.process, STOP_S)
+            with trio.CancelScope(shield=True):
+                await stop_process(self.process, STOP_S)
             self.process = None
 
     async def status(self) -> dict[str, Any] | None:

@@ -154,21 +154,15 @@ def _is_running(folder: Path) -> bool:
 
 
 def _keeper_row(keeper: KeeperProcess) -> dict[str, Any]:
-    return {"index": keeper.index, "home": str(keeper.home), "http_port": keeper.http_port}
+    row = {"index": keeper.index, "home": str(keeper.home), "http_port": keeper.http_port}
+    return row | {"address": bootstrap_multiaddr(keeper)} if keeper.peer else row
 
 
 def write(cluster: Cluster) -> None:
     """Write the control file of a running devnet."""
-    value = {
-        "pid": os.getpid(),
-        "chains": {str(chain): anvil.url for chain, anvil in cluster.chains.items()},
-        "coins": [coin.url for coin in cluster.litecoin_daemons],
-        "keepers": [
-            _keeper_row(keeper) | {"address": bootstrap_multiaddr(keeper)}
-            for keeper in cluster.keepers
-        ],
-    }
-    (cluster.folder / CONTROL).write_text(json.dumps(value, indent=2) + "\n")
+    urls = {chain: anvil.url for chain, anvil in cluster.chains.items()}
+    coins = [coin.url for coin in cluster.litecoin_daemons]
+    write_chains(cluster.folder, urls, (), coins, cluster.keepers)
 
 
 def write_chains(
@@ -178,7 +172,7 @@ def write_chains(
     coins: Sequence[str] = (),
     keepers: Sequence[KeeperProcess] = (),
 ) -> None:
-    """Write the control file of chains that run without a network. `keepers` are standalone."""
+    """Write the control file. Only chains that run without a network need their `assets`."""
     rows = [
         {
             "chain": chain.id,

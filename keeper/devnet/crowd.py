@@ -16,7 +16,7 @@ from keeper.chain.rpc import Rpc
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import CREDIT_SET_TOPIC
-from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.batch_sender import BatchSender, head_number
 from keeper.network.duties.batches import aggregate3
 from keeper.transactions.calls import BatchCall
 
@@ -29,19 +29,14 @@ CALLS_PER_BLOCK = 1_000
 
 
 async def send_for_crowd(
-    wallet: BatchSender,
-    calls: Sequence[BatchCall],
-    *,
-    may_fail: bool = False,
-    first: Sequence[BatchCall] = (),
+    wallet: BatchSender, calls: Sequence[BatchCall], *, may_fail: bool = False
 ) -> None:
-    """Make calls as `CROWD_OWNER`, directly after the wallet's own calls `first`."""
+    """Make calls as `CROWD_OWNER`."""
     targeted = [Call(wallet.chain, call.to, call.data) for call in calls if call.to]
     for start in range(0, len(targeted), CALLS_PER_BLOCK):
         block, size = targeted[start : start + CALLS_PER_BLOCK], CALLS_PER_TRANSACTION
         batches = [block[at : at + size] for at in range(0, len(block), size)]
         await wallet.send(
-            *(() if start else first),
             *(
                 BatchCall(MULTICALL3, aggregate3(it, may_fail=may_fail), gas=len(it) * CALL_GAS)
                 for it in batches
@@ -63,7 +58,7 @@ async def large_blocks(anvils: Sequence[Rpc]) -> AsyncIterator[None]:
 async def granted_credits(rpc: Rpc, venue: bytes, first: int) -> AsyncGenerator[dict[bytes, int]]:
     """Yield account → limit for the credits that a venue applies from a block on, as they come."""
     while True:
-        head = int(await rpc.call("eth_blockNumber"), 16)
+        head = await head_number(rpc)
         query = {"address": to_hex(venue), "topics": [to_hex(CREDIT_SET_TOPIC)]}
         query |= {"fromBlock": hex(first), "toBlock": hex(head)}
         rows = await rpc.call("eth_getLogs", [query]) if first <= head else []

@@ -13,10 +13,11 @@ import trio
 from keeper.common.timing.background import background_tasks
 from keeper.common.units import symbol
 from keeper.devnet import control
-from keeper.devnet.launch import PASSWORD
+from keeper.devnet.cluster import write_key
+from keeper.devnet.launch import PASSWORD, Announce
 from keeper.devnet.rehearsal import MARKET, VARIABLES
 from keeper.devnet.scenarios.standalone.events import GuardEvents
-from keeper.devnet.scenarios.standalone.guard import Announce, unwind_helper
+from keeper.devnet.scenarios.standalone.guard import unwind_helper
 from keeper.devnet.scenarios.standalone.lending_chains import (
     DEBT,
     E8,
@@ -46,8 +47,7 @@ async def run(folder: Path, cache: Path, announce: Announce) -> None:
         owner, twin = (loan.harness.accounts[index] for index in (GUARDED, TWIN))
         await loan.usdc.tx("transfer", loan.harness.deployer, DEBT * USD, sender=owner)
         await origin.usdc.tx("mint", owner, SAVINGS * USD)
-        (key := folder / KEY_FILE).touch(0o600)
-        key.write_text(loan.anvil.key(GUARDED).hex() + "\n")
+        write_key(folder / KEY_FILE, loan.anvil.key(GUARDED))
 
         urls = {stage.anvil.chain: stage.anvil.url for stage in stages}
         sections = "".join(f"{stage.sections()}liquidate = false\n" for stage in stages)

@@ -1,11 +1,18 @@
 """Fund a keeper that joins a running devnet."""
 
+from contextlib import aclosing
+
 from keeper.chain.http import HttpRpc
 from keeper.devnet import control, playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.gas_faucet import give_gas
-from keeper.devnet.launch import BOND_FILE, BOND_WEI, KEEPER_FUNDS_WEI, SENDER_FUNDS_WEI
+from keeper.devnet.launch import (
+    BOND_FILE,
+    BOND_WEI,
+    SENDER_FUNDS_WEI,
+    gas_transfers,
+)
 from keeper.settings import network
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
@@ -28,21 +35,13 @@ async def fund_newcomer(
     spec = network.load(running.folder / "network.json")
     for chain in [chain for chain in spec.chains if not chain.ledger]:
         rpc = HttpRpc(running.chains[str(chain.id)])
-        sends = [
-            BatchCall(
-                role_address(operator, role),
-                value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else SENDER_FUNDS_WEI,
-            )
-            for role in SenderRole
-        ]
+        sends = gas_transfers(operator)
         if chain.id == spec.hub:
             sends.append(BatchCall(admin, value=SENDER_FUNDS_WEI))
         funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
         # These calls mint the test tokens with which the keeper fills orders and pays rebates.
         sends += playground.keeper_calls(spec, chain, funder.address, operator)
-        try:
+        async with aclosing(rpc):
             if chain.id == spec.hub and bond_wei > BOND_WEI:  # the funder's ether would not last
                 await give_gas(rpc, chain.id, role_address(operator, SenderRole.URGENT), bond_wei)
             await funder.send(*sends)
-        finally:
-            await rpc.aclose()

@@ -6,7 +6,6 @@ The devnet scenario `founding` uses it to run the guides' commands.
 import json
 import os
 import shlex
-import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -87,18 +86,7 @@ class Operator(KeeperProcess):
 
     async def launch(self, line: str) -> None:
         """Start a command that keeps running; its output goes to the home's log."""
-        with (self.home / "keeper.log").open("ab") as output:
-            self.process = await trio.lowlevel.open_process(
-                self._command(line, ()),
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                cwd=self.home.parent,
-                env=self._environment,
-            )
-        # `guard` registers the process to be stopped when the devnet exits.
-        if self.guard is not None:
-            await self.guard(self.process.pid)
+        await self._open(self._command(line, ()), cwd=self.home.parent, env=self._environment)
 
     async def page(self, path: str) -> str:
         """Return a page of the keeper's HTTP API, or an empty text while it does not answer."""

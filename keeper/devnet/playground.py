@@ -11,7 +11,7 @@ filler is its `SETTLEMENT` account, which delivers cross-chain orders from its o
 
 import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import trio
 from eth_utils.address import to_checksum_address
@@ -69,7 +69,8 @@ async def run_bridge(cluster: Cluster) -> AsyncIterator[None]:
             ]
             nursery.start_soon(cluster.wallets[chain.id].send, bridge, *links)
     cluster.bridge = DevBridge(key, port, tuple(addresses.values()))
-    cluster.bridges = _bridge_settings(chains, addresses, port)
+    ends = [(chain.id, addresses[at], chain.tokens[0].address) for at, chain in chains.items()]
+    cluster.bridges = bridge_settings(ends, port, CCTP_FEE_PPM)
     await trio.Path(cluster.folder / BRIDGES).write_text(cluster.bridges)
     async with run_attester(cluster, cluster.bridge):
         yield
@@ -92,19 +93,18 @@ async def run_attester(cluster: Cluster, bridge: DevBridge) -> AsyncIterator[Non
         nursery.cancel_scope.cancel()
 
 
-def _bridge_settings(
-    chains: Mapping[int, ChainSpec], addresses: Mapping[int, bytes], port: int
-) -> str:
+def bridge_settings(ends: Sequence[tuple[ChainId, bytes, bytes]], port: int, fee_ppm: int) -> str:
+    """Return a bridge's sections, given each domain's chain, contract and token."""
     text = (
-        f'\n[bridges.usdc]\nkind = "cctp"\nasset = "USDC"\nfee_ppm = {CCTP_FEE_PPM}\n'
+        f'\n[bridges.usdc]\nkind = "cctp"\nasset = "USDC"\nfee_ppm = {fee_ppm}\n'
         f'service = "http://127.0.0.1:{port}"\np95_s = 15\n'
     )
-    for domain, chain in chains.items():
-        bridge = to_checksum_address(addresses[domain])
+    for domain, (chain, contract, token) in enumerate(ends):
+        bridge = to_checksum_address(contract)
         text += (
-            f"\n[bridges.usdc.chains.{chain.id}]\ndomain = {domain}\n"
+            f"\n[bridges.usdc.chains.{chain}]\ndomain = {domain}\n"
             f'messenger = "{bridge}"\ntransmitter = "{bridge}"\n'
-            f'token = "{to_checksum_address(chain.tokens[0].address)}"\n'
+            f'token = "{to_checksum_address(token)}"\n'
         )
     return text
 
@@ -203,12 +203,10 @@ async def faucet(
         rpc = HttpRpc(urls[str(chain.id)])
         # A new sender each time, so that concurrent requests do not compete for a nonce.
         sender = BatchSender(rpc, chain.id, secrets.token_bytes(32))
-        try:
+        async with aclosing(rpc):
             await give_gas(rpc, chain.id, sender.address, 2 * FAUCET_WEI)
             gas = BatchCall(receiver, value=FAUCET_WEI, gas=_GAS_LIMIT)
             await sender.send(gas, *mint_calls(chain, receiver, whole_tokens))
-        finally:
-            await rpc.aclose()
 
     chains = [chain for chain in specs if not chain.ledger]  # a ledger is a Bitcoin-family chain
     async with trio.open_nursery() as nursery:

@@ -20,6 +20,7 @@ from keeper.chain.port import RECENT_STATES
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
+from keeper.devnet.cluster import write_key
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD, TICK_MS
 from keeper.devnet.nodes.clients import ChainClient
@@ -77,8 +78,7 @@ class Rehearsal:
     def write_keys(self, folder: Path) -> None:
         """Write the keys of the deployer and the admin. Both accounts have gas."""
         for name, account in (("deployer.key", DEPLOYER), ("admin.key", ADMIN)):
-            (folder / name).touch(0o600)
-            (folder / name).write_text(self.anvils[0].key(account).hex() + "\n")
+            write_key(folder / name, self.anvils[0].key(account))
 
     def complete_plan(self, template: str, wait_s: int, tick_ms: int = TICK_MS) -> str:
         """Return a new plan with these tokens and feeds, and with short waits.

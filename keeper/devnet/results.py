@@ -9,7 +9,8 @@ its archive lists the final views.
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -25,6 +26,7 @@ from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import topic
+from keeper.devnet.batch_sender import head_number
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.network.deploy.contract_calls import view
 from keeper.settings.network import ChainSpec
@@ -98,12 +100,9 @@ async def _in_parts(read: Callable[[range], Awaitable[None]], blocks: range, siz
             size = ceil_div(min(size, len(blocks)), 8)
 
 
-async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
-    """Read only a chain's logs and its account table, up to its head."""
-    return await _read_events(rpc, spec, int(await rpc.call("eth_blockNumber"), 16))
-
-
-async def _read_events(rpc: HttpRpc, spec: ChainSpec, head: int) -> ChainFacts:
+async def read_events(rpc: HttpRpc, spec: ChainSpec, head: int | None = None) -> ChainFacts:
+    """Read only a chain's logs and its account table, up to a block or else its head."""
+    head = await head_number(rpc) if head is None else head
     facts = ChainFacts(spec, head=head)
     addresses = ["0x" + address.hex() for _, address in spec.contracts]
 
@@ -130,14 +129,14 @@ async def _read_events(rpc: HttpRpc, spec: ChainSpec, head: int) -> ChainFacts:
 
 async def read_balances(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
     """Read a chain's logs, its account table and its vault's tokens, all as of its head."""
-    head = int(await rpc.call("eth_blockNumber"), 16)
+    head = await head_number(rpc)
     balances = {}
     vault = spec.contract("Vault")
     for token in spec.tokens:
         if vault is not None:
             held = await view(rpc, "DevToken", token.address, "balanceOf", vault, block=head)
             balances[token.address] = held
-    facts = await _read_events(rpc, spec, head)
+    facts = await read_events(rpc, spec, head)
     facts.vault_balances = balances
     return facts
 
@@ -199,13 +198,10 @@ async def read_store(keeper: KeeperProcess) -> StoreFacts:
 
 
 def _read_store(keeper: KeeperProcess) -> StoreFacts:
-    store = Store(keeper.home / "keeper.db", read_only=True)
-    try:
+    with closing(Store(keeper.home / "keeper.db", read_only=True)) as store:
         archive = Archive(store)
         newest = archive.newest_state()
         return StoreFacts(tuple(archive.since(0)), None if newest is None else newest[1])
-    finally:
-        store.close()
 
 
 def logged_failures(folder: Path) -> list[str]:
@@ -231,6 +227,12 @@ def logged_failures(folder: Path) -> list[str]:
                     text = f"{keeper}: value is not conserved in view {entry['view']}"
                     failures.setdefault((keeper, event), f"{text}: {entry['what']}")
     return list(failures.values())
+
+
+def verdict(checks: Mapping[str, object]) -> dict[str, Any]:
+    """Return a report's `ok` and `failed`, given whether each assertion holds."""
+    failed = [assertion for assertion, holds in checks.items() if not holds]
+    return {"ok": not failed, "failed": failed}
 
 
 def percentiles(values: list[float]) -> dict[str, float]:

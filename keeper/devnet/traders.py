@@ -23,7 +23,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
-from keeper.devnet.batch_sender import BatchSender, send_together
+from keeper.devnet.batch_sender import BatchSender, block_time, head_number, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.crowd import CROWD_OWNER, granted_credits, send_for_crowd
 from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, lowered_leverage_ppm, pool_funds
@@ -234,8 +234,7 @@ class TraderActions:
         accounts = [self._pool_account, *(trader.account for trader in traders)]
         (pool_credit, *_), *trader_credits = await self._call_view("credit", accounts)
         rpc = self.cluster.chains[self.venue.id].rpc
-        block = await rpc.call("eth_getBlockByNumber", ["latest", False])
-        last = int(block["timestamp"], 16) + MIN_CREDIT_LIFETIME_S
+        last = await block_time(rpc) + MIN_CREDIT_LIFETIME_S
         if self.cluster.spec.contracts_on(self.venue.id).delays_orders:
             last += MIN_CREDIT_LEFT_S
         return sum(
@@ -250,7 +249,7 @@ class TraderActions:
     async def obtain_credit(self) -> None:
         """Ask for credit, and wait for it in the logs, which cost less than a crowd's views."""
         rpc, perps = self.cluster.chains[self.venue.id].rpc, _contract(self.venue, "Perps")
-        first_block = int(await rpc.call("eth_blockNumber"), 16)
+        first_block = await head_number(rpc)
         await self.request_credit()
         waiting = self.traders
         async with aclosing(granted_credits(rpc, perps, first_block)) as granted:
@@ -285,9 +284,8 @@ class TraderActions:
             self.cluster.price_requested = True  # the devnet then publishes its prices at once
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
-        timeout_s = (
-            FILL_TIMEOUT_S + QUOTE_S
-        )  # orders of a crowd that get no quote wait for the feed
+        # Orders of a crowd that get no quote wait for the feed.
+        timeout_s = FILL_TIMEOUT_S + QUOTE_S
         with trio.move_on_after(scaled_timeout(timeout_s)):
             while True:
                 polled, left = left[:ACCOUNTS_PER_POLL], left[ACCOUNTS_PER_POLL:]
@@ -295,21 +293,17 @@ class TraderActions:
                 waiting = [account for account, waits in zip(polled, answers, strict=True) if waits]
                 left = waiting + left
                 if not left:
-                    return int(await rpc.call("eth_blockNumber"), 16)
+                    return await head_number(rpc)
                 await trio.sleep(0.5 if waiting else 0)
         raise LocalError(f"keepers did not fill {len(traders)} orders in {timeout_s} s")
 
     async def _wait_for_order_delay(self) -> None:
         """Wait until the next block's price would count for every order at an older venue."""
         rpc = self.cluster.chains[self.venue.id].rpc
-
-        async def now_s() -> int:
-            return int((await rpc.call("eth_getBlockByNumber", ["latest", False]))["timestamp"], 16)
-
         if self.cluster.spec.contracts_on(self.venue.id).delays_orders:
-            due_s = await now_s() + Arguments.of(self.venue).order_delay_s
+            due_s = await block_time(rpc) + Arguments.of(self.venue).order_delay_s
             with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):
-                while await now_s() < due_s:  # noqa: ASYNC110 - a chain can only be polled
+                while await block_time(rpc) < due_s:  # noqa: ASYNC110 - a chain can only be polled
                     await trio.sleep(0.25)
 
     async def _call_view(self, function: str, accounts: Sequence[bytes]) -> list[Any]:

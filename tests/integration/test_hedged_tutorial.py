@@ -52,7 +52,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         key = json.loads(await step("guard key"))
         values |= {
             "NONCE": key["nonce"],
-            "APPROVAL": basis_trade.signed(stage, key["approval"]),
+            "APPROVAL": stage.lending.signed(key["approval"]),
         }
         await step("guard key")
         for arguments, message in (
@@ -68,9 +68,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         narrow = await run(*shlex.split(Template(lines[0]).substitute(values))[1:], "--below", "2")
         assert "applies at any health factor" in str(narrow.exception)
         typed = json.loads(await step("guard order"))
-        values |= {
-            name.upper(): basis_trade.signed(stage, typed[name]) for name in ("order", "permit")
-        }
+        values |= {name.upper(): stage.lending.signed(typed[name]) for name in ("order", "permit")}
         values["UNTIL"] = typed["until"]
         await step("guard order")
         table = await step("guard pairs")

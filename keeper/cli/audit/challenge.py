@@ -15,7 +15,7 @@ import typer
 
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import read_secret, send, session_of
-from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
+from keeper.cli.common.output import Home, JsonFlag, print_value
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
 from keeper.flows.certified_state import open_archive
@@ -89,8 +89,4 @@ async def challenge(
         )
         batch_call = BatchCall(call.to, call.data)
         value["transaction"] = (await send(settings, call.chain, read_secret(key), [batch_call]))[0]
-    if as_json:
-        print_json(value)
-    else:
-        rows = [(name, "0x" + v.hex() if isinstance(v, bytes) else v) for name, v in value.items()]
-        print_rows("Challenge", rows)
+    print_value("Challenge", value, as_json=as_json)

@@ -7,6 +7,7 @@
 The evidence requires no trust in this node: the contract recovers the signer from both votes.
 """
 
+from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -33,16 +34,18 @@ app = typer.Typer(no_args_is_help=True, help="Show, verify and submit evidence o
 Number = Annotated[int, typer.Argument(help="Number of the pair, as `list` shows it.")]
 
 
-def _open(home: Path) -> tuple[tuple[Evidence, ...], dict[bytes, Committee]]:
+def open_database(home: Path) -> closing[Store]:
+    """Return a keeper's database for reading, or raise `ConfigError` if it has none."""
     path = config.load(home.resolve()).store_file
     if not path.exists():
         raise ConfigError("this home has no database yet", where=str(path), remedy="keeper run")
-    store = Store(path, read_only=True)
-    try:
+    return closing(Store(path, read_only=True))
+
+
+def _open(home: Path) -> tuple[tuple[Evidence, ...], dict[bytes, Committee]]:
+    with open_database(home) as store:
         committees = Journal(store).committees()
         return StoreLog(store).evidence(), {committee.config: committee for committee in committees}
-    finally:
-        store.close()
 
 
 def _pick(pairs: tuple[Evidence, ...], number: int) -> Evidence:

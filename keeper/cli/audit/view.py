@@ -12,10 +12,9 @@ from typing import Annotated
 
 import typer
 
+from keeper.cli.audit.evidence import open_database
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.common.errors import ConfigError
-from keeper.common.storage.store import Store
-from keeper.settings import config
 from p2p.consensus.effects import ViewEvent
 from p2p.consensus.journal import Journal, JournalEntry
 from p2p.consensus.recovery import is_reserved
@@ -134,11 +133,7 @@ def run(
     as_json: JsonFlag = False,
 ) -> None:
     """Explain why a view was finalized, skipped or late, and which messages prove it."""
-    path = config.load(home.resolve()).store_file
-    if not path.exists():
-        raise ConfigError("this home has no database yet", where=str(path), remedy="keeper run")
-    store = Store(path, read_only=True)
-    try:
+    with open_database(home) as store:
         journal, log = Journal(store), StoreLog(store)
         newest = journal.last() or (0, 0)
         epoch, view = epoch or newest[0], view or newest[1]
@@ -150,8 +145,6 @@ def run(
             kind: proof for kind in Kind if (proof := log.certificate(epoch, kind, view))
         }
         final = any(final.view == view for final in log.finals(epoch, view - 1, 1))
-    finally:
-        store.close()
     if not entries and not certificates and not final:
         if newest == (0, 0):
             raise ConfigError(

@@ -13,7 +13,14 @@ import typer
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.common.keeper_api import ask_keeper
-from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    print_json,
+    print_rows,
+    print_table,
+    print_value,
+)
 from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError, StoreError, UnreachableError
 from keeper.common.storage.store import Store
@@ -92,9 +99,7 @@ def forget(
     forgotten = replace(selected, state=ShipmentState.FORGOTTEN, why=f"{selected.why}; written off")
     with closing(Store(settings.store_file)) as store:
         ShipmentStore(store).put(forgotten)
-    print_json(_shipment_json(forgotten)) if as_json else print_rows(
-        "written off", list(_shipment_json(forgotten).items())
-    )
+    print_value("written off", _shipment_json(forgotten), as_json=as_json)
 
 
 def _decimals(home: Path) -> dict[tuple[int, str], int]:

@@ -18,10 +18,8 @@ def settle_trust(settings: Config, bridge: Bridge, *, may_ask: bool) -> int | No
         return None
     from keeper.network.doctor.policy_reach import policy_settings  # only a network has routing
 
-    needed, allowed = (
-        bridge.security.value,
-        policy_settings(settings, "routing").get("max_security"),
-    )
+    needed = bridge.security.value
+    allowed = policy_settings(settings, "routing").get("max_security")
     if not isinstance(allowed, int) or allowed >= needed:
         return None
     question = f"{_risk(settings, bridge)} May the routing policy use it?"

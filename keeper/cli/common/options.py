@@ -13,6 +13,8 @@ the parser in `amounts.py` itself.
 
 from collections.abc import Callable
 from decimal import Decimal
+from functools import wraps
+from inspect import Signature, signature
 from typing import Annotated, Any
 
 import typer
@@ -30,6 +32,34 @@ Api = Annotated[
         help="URL of a keeper to ask instead of those in network.json. Repeat it for a second one."
     ),
 ]
+
+Command = Callable[..., Any]
+
+
+def with_options(**groups: Callable[..., object]) -> Callable[[Command], Command]:
+    """Replace each named parameter of a command by those of the function or class that makes it."""
+
+    def decorate(command: Command) -> Command:
+        members = {name: signature(group).parameters for name, group in groups.items()}
+
+        @wraps(command)
+        def run(**values: Any) -> Any:
+            for name, group in groups.items():
+                values[name] = group(**{key: values.pop(key) for key in members[name]})
+            return command(**values)
+
+        own = [one for one in signature(command).parameters.values() if one.name not in groups]
+        shared = [one for parameters in members.values() for one in parameters.values()]
+        named = [one.replace(kind=one.KEYWORD_ONLY) for one in (*own, *shared)]
+        vars(run)["__signature__"] = Signature(named)
+        return run
+
+    return decorate
+
+
+def was_given(context: typer.Context, name: str) -> bool:
+    """Return whether the command line has a parameter. The environment does not count."""
+    return getattr(context.get_parameter_source(name), "name", "") == "COMMANDLINE"
 
 
 def chain_option(help_text: str, *names: str) -> Any:

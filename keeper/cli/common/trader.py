@@ -6,6 +6,7 @@ The network comes from a `network.json`, or from a keeper's directory (its home)
 import inspect
 import os
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
 from typing import Annotated, Any
@@ -15,7 +16,7 @@ import typer
 from keeper.cli.common.keeper_api import dashboard_url
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import pending_transactions_of, print_progress, read_secret
-from keeper.cli.common.options import DURATION
+from keeper.cli.common.options import DURATION, was_given, with_options
 from keeper.cli.common.options import Api as Api
 from keeper.cli.common.output import Home, Index
 from keeper.common.errors import ConfigError
@@ -85,9 +86,7 @@ READER = "0x" + "00" * 19 + "01"
 
 def named_network(context: typer.Context, network: Path | None) -> Path | None:
     """Return `--network`. A `--home` on the command line overrides the environment's network."""
-    sources = {name: context.get_parameter_source(name) for name in ("network", "home")}
-    typed = {name for name, source in sources.items() if source and source.name == "COMMANDLINE"}
-    return None if typed == {"home"} else network
+    return None if was_given(context, "home") and not was_given(context, "network") else network
 
 
 def open_client(
@@ -190,18 +189,31 @@ def with_client(**defaults: object) -> Callable[[Callable[..., None]], Callable[
     return decorate
 
 
-def network_of(network: Path | None, home: Path) -> Path | None:
-    """Return a `NetworkFile` option. `$KEEPER_NETWORK` applies only if there is no home."""
-    if network is None and not (home / "keeper.toml").exists():
-        return Path(name) if (name := os.environ.get("KEEPER_NETWORK")) else None
-    return network
+@dataclass(frozen=True)
+class NetworkOptions:
+    """The options that select the network of a command without `--timeout`."""
+
+    network: NetworkFile = None
+    rpc: Rpc = None
+    api: Api = None
+    home: Home = Path()
+
+    @property
+    def file(self) -> Path | None:
+        """The named network. `$KEEPER_NETWORK` applies only if there is no home."""
+        if self.network is None and not (self.home / "keeper.toml").exists():
+            return Path(name) if (name := os.environ.get("KEEPER_NETWORK")) else None
+        return self.network
+
+    def client(self, key: Path | None = None, *, index: int = 0, timeout: str = "0") -> Client:
+        """Return a client. Without a key, it can only read."""
+        options: dict[str, Any] = {"api": self.api, "index": index, "timeout": timeout}
+        address = "" if key else READER
+        return open_client(self.file, self.home, self.rpc, key, address=address, **options)
+
+    def connect(self, key: Path | None = None) -> Connection:
+        """Return that client's connection."""
+        return self.client(key).connection
 
 
-def connect(
-    network: Path | None, home: Path, rpc: list[str] | None, key: Path | None, api: list[str] | None
-) -> Connection:
-    """Return the connection of a command without `--timeout`. Without a key, it can only read."""
-    address = "" if key else READER
-    return open_client(
-        network_of(network, home), home, rpc, key, address=address, api=api, timeout="0"
-    ).connection
+with_network = with_options(where=NetworkOptions)

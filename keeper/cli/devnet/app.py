@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.options import AMOUNT, PERCENT, duration_option
+from keeper.cli.common.options import AMOUNT, PERCENT, duration_option, was_given
 from keeper.cli.common.output import JsonFlag
 from keeper.cli.devnet import checks, running
 from keeper.cli.devnet import coins as devnet_coins
@@ -21,7 +21,7 @@ from keeper.cli.devnet.chain_options import Client, Finality, require_anvil
 from keeper.cli.devnet.chains import only_chains
 from keeper.cli.devnet.control import advance, down, fund, parse_price_change_ppm, shock, status
 from keeper.cli.devnet.lifetime import CACHE, devnet_folder
-from keeper.cli.devnet.running import FIXED_OPTIONS, was_given
+from keeper.cli.devnet.running import FIXED_OPTIONS
 from keeper.cli.devnet.scenarios import MANY_TRADERS, SCENARIOS, DevnetScenario
 from keeper.cli.devnet.session import DevnetSession, UpOptions
 from keeper.common.errors import ConfigError

@@ -1,18 +1,11 @@
 """The option `--bond` of a devnet and of the keepers that join it."""
 
-from decimal import Decimal
-
-from keeper.cli.network.bond import parse_wei
+from keeper.cli.network.bond import ether_text, parse_wei
 from keeper.common.errors import ConfigError
 from keeper.devnet.launch import SMALLEST_BOND_WEI
 
 LARGEST_BOND_WEI = 10**24
 """No devnet's traders can exhaust it, and its µUSD fit the integers that a policy receives."""
-
-
-def ether_text(wei: int) -> str:
-    """Return an amount as the option takes it."""
-    return f"{Decimal(wei) / 10**18:f}"
 
 
 def parse_bond(text: str) -> int:

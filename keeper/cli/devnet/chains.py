@@ -13,7 +13,7 @@ from keeper.cli.common.output import (
 from keeper.cli.devnet.chain_options import Client, Finality, require_anvil
 from keeper.cli.devnet.lifetime import CACHE, devnet_folder, run_devnet, stop_on_signal
 from keeper.common.errors import ConfigError
-from keeper.devnet import control, guard_trial, rehearsal
+from keeper.devnet import control, rehearsal
 from keeper.devnet.feeds import (
     PLAYGROUND_REPUBLISH_S,
     Feeds,
@@ -66,6 +66,8 @@ def only_chains(
 
 
 async def _run_trial(folder: Path, progress: Progress) -> None:
+    from keeper.devnet import guard_trial  # a network's devnet does not load the guard
+
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_on_signal, folder, nursery.cancel_scope)
         await guard_trial.run(folder, CACHE, progress.announce)

@@ -23,6 +23,7 @@ from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import PPM
 from keeper.devnet import control, playground
+from keeper.devnet.batch_sender import block_time
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.faucet_amounts import FAUCET_TOKENS, FAUCET_WEI
 from keeper.devnet.feeds import published_prices
@@ -249,26 +250,21 @@ async def _advance(running: control.Control, seconds: int) -> list[tuple[str, in
                 await rpc.call("anvil_mine", ["0x1"])
             else:
                 await _advance_geth(rpc, geth.chain_folder(running.folder, int(chain)), seconds)
-            times.append((chain, await _head_time(rpc)))
+            times.append((chain, await block_time(rpc)))
     return times
 
 
 async def _advance_geth(rpc: HttpRpc, folder: Path, seconds: int) -> None:
     """Let the devnet's process, which chooses geth's timestamps, make the block after the jump."""
-    target = await _head_time(rpc) + seconds
+    target = await block_time(rpc) + seconds
     geth.request_advance(folder, seconds)
     with trio.move_on_after(scaled_timeout(SHOCK_TIMEOUT_S)):
-        while await _head_time(rpc) <= target:  # noqa: ASYNC110  # the chain is polled
+        while await block_time(rpc) <= target:  # noqa: ASYNC110  # the chain is polled
             await trio.sleep(0.25)
         return
     raise LocalError(
         "the chain makes no blocks", where=str(folder / geth.LOG), remedy="read that log"
     )
-
-
-async def _head_time(rpc: HttpRpc) -> int:
-    head = await rpc.call("eth_getBlockByNumber", ["latest", False])
-    return int(head["timestamp"], 16)
 
 
 def down(folder: Folder = None, directory: Directory = None, as_json: JsonFlag = False) -> None:

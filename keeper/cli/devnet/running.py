@@ -11,6 +11,7 @@ import trio
 import typer
 
 from keeper.cli.common.keeper_api import dashboard_url
+from keeper.cli.common.options import was_given
 from keeper.common.errors import ConfigError, LocalError
 from keeper.devnet import control, playground, saved
 from keeper.devnet.cluster import Cluster
@@ -27,11 +28,6 @@ FIXED_OPTIONS = (
 
 Finish = Callable[[dict[str, Any]], None]
 """Receives a devnet's report."""
-
-
-def was_given(context: typer.Context, name: str) -> bool:
-    """Return whether the command line has an option."""
-    return getattr(context.get_parameter_source(name), "name", "DEFAULT") != "DEFAULT"
 
 
 def not_empty(directory: Path) -> ConfigError:

@@ -1,5 +1,6 @@
 """One run of `keeper devnet up`: its options, its folder, and the steps that scenarios share."""
 
+import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -11,15 +12,22 @@ from rich.markup import escape
 
 from keeper.cli.common.output import console, print_json, print_rows
 from keeper.cli.devnet import running
-from keeper.cli.devnet.lifetime import CACHE, record_report, run_until_stopped
-from keeper.common.errors import LocalError
+from keeper.cli.devnet.lifetime import (
+    CACHE,
+    EXIT_INTERRUPTED,
+    run_devnet,
+    stop_on_signal,
+)
+from keeper.common.errors import LocalError, first_error
 from keeper.devnet import saved
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.launch import Announce, run_cluster
 from keeper.devnet.nodes.clients import ChainClient
+from keeper.devnet.nodes.geth import node_report
 from keeper.devnet.progress import Progress
 from keeper.devnet.protocols import lending
+from keeper.devnet.results import logged_failures
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.arena.game import Start
 from keeper.devnet.scenarios.report_text import Lines, report_rows
@@ -69,13 +77,34 @@ class DevnetSession:
 
     def play(self, work: Callable[[], Awaitable[Figures | None]]) -> None:
         """Run until the end or a signal. `work` returns its report, or passes it to `finish`."""
-        self.exit_status = run_until_stopped(
-            self.folder, work, self.progress, self.figures, self.report_file
-        )
+
+        async def main() -> None:
+            async with trio.open_nursery() as nursery:
+                stop = trio.CancelScope()
+                nursery.start_soon(stop_on_signal, self.folder, stop)
+                with stop:
+                    if (figures := await work()) is not None:
+                        self.finish(figures)
+                nursery.cancel_scope.cancel()
+
+        run_devnet(main)
+        if self.figures:
+            self.exit_status = 0 if self.figures.get("ok") else 1
+        else:
+            self.progress.announce("stopped")
+            self.exit_status = EXIT_INTERRUPTED
 
     def finish(self, figures: Figures) -> None:
-        """Record the scenario's report."""
-        record_report(self.folder, self.progress, self.figures, self.report_file, figures)
+        """Put a scenario's result and all logged failures into `figures` and the report file."""
+        self.progress.finished = True
+        self.figures |= figures | node_report(self.folder)
+        failures = logged_failures(self.folder)
+        if self.figures.get("unexpected_rpc_errors"):
+            failures.append("geth has answered with errors that no code expects")
+        if failures:
+            self.figures |= {"ok": False, "failed": [*self.figures.get("failed", ()), *failures]}
+        if self.report_file is not None:
+            self.report_file.write_text(json.dumps(self.figures, indent=2) + "\n")
 
     def network(self, options: UpOptions, *, may_continue: bool, **changes: Any) -> Start:
         """Return the start of a new network. `changes` replace arguments of `run_cluster`."""
@@ -147,8 +176,5 @@ async def _report_of(playing: Awaitable[Figures]) -> Figures:
     try:
         figures = await playing
     except* LocalError as group:
-        cause: BaseException = group
-        while isinstance(cause, BaseExceptionGroup):
-            cause = cause.exceptions[0]
-        figures = {"ok": False, "failed": [str(cause)]}
+        figures = {"ok": False, "failed": [str(first_error(group))]}
     return figures

@@ -74,7 +74,8 @@ def parse_wei(text: str, option: str = "--amount") -> int:
     return wei
 
 
-def _tokens(wei: int) -> str:
+def ether_text(wei: int) -> str:
+    """Return an amount of the native token as the options take it."""
     return f"{Decimal(wei) / 10**18:f}"
 
 
@@ -137,7 +138,7 @@ class _Bonds:
         """
         hub, keeper = self.spec.chain(self.spec.hub), self.keys.address
         _, locked, *_ = await self.read("stake", keeper)
-        print_progress(f"{_tokens(locked)} of the bond is locked for awards; searching for them")
+        print_progress(f"{ether_text(locked)} of the bond is locked for awards; searching for them")
         search = partial(
             find_locks, contract=self.contract, keeper=keeper, first=hub.start_block, known=tasks
         )
@@ -146,7 +147,7 @@ class _Bonds:
             await self.send(secret, "unlock", task)
         if (left := locked - sum(locks.amounts.values())) > 0:
             raise LocalError(
-                f"{_tokens(left)} of the bond is locked for an award whose task was not found",
+                f"{ether_text(left)} of the bond is locked for an award whose task was not found",
                 where=", ".join(f"transaction 0x{one.hex()}" for one in locks.transactions[:5]),
                 remedy="a block explorer shows `award.task` in the call of `Bonds.lock`;"
                 " give it with --unlock TASK",
@@ -177,7 +178,7 @@ class _Bonds:
         rows: list[tuple[str, object]] = []
         for name, item in value.items():
             if name.endswith("_wei"):
-                rows.append((name.removesuffix("_wei"), _tokens(item)))
+                rows.append((name.removesuffix("_wei"), ether_text(item)))
             elif name.endswith("until"):
                 rows += [(name.replace("_", " "), utc_time(item))] if item else []
             elif name == "competes":
@@ -239,12 +240,12 @@ async def join_bond(home: Path, admin: str, amount: str) -> str:
     """Send a home's `join` transaction and return its hash."""
     owner, value = parse_address_option(admin, "--admin"), parse_wei(amount)
     bonds = _Bonds(home)
-    minimum = (
-        await call_view(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")
-    )[0]
+    minimum, *_ = await call_view(
+        bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters"
+    )
     if value < minimum:
         raise ConfigError(
-            f"the bond of {amount} is below the minimum of {_tokens(minimum)}",
+            f"the bond of {amount} is below the minimum of {ether_text(minimum)}",
             remedy="post at least that much of the hub's native token",
         )
     had_seat = await bonds.has_seat()  # a seat can outlast a withdrawn bond
@@ -289,8 +290,8 @@ async def check_funds(home: Path, bond: str, gas: str) -> None:
         (held,) = await _balances(bonds, chain, [bonds.keys.address])
         if needed and held <= needed:
             raise ConfigError(
-                f"joining needs {_tokens(needed)} plus fees on chain {chain}, and the account"
-                f" holds {_tokens(held)}",
+                f"joining needs {ether_text(needed)} plus fees on chain {chain}, and the account"
+                f" holds {ether_text(held)}",
                 remedy="send more of the native token to "
                 + to_checksum_address(bonds.keys.address),
             )
@@ -324,7 +325,7 @@ async def check_posted(home: Path, admin: str, amount: str) -> None:
         )
     posted = (await bonds.read("stake", bonds.keys.address))[0]
     if posted != parse_wei(amount, "--bond"):
-        notice = f"This keeper already has a bond of {_tokens(posted)}"
+        notice = f"This keeper already has a bond of {ether_text(posted)}"
         typer.echo(
             f"{notice}, so --bond is ignored. `keeper network bond post` adds to it.", err=True
         )

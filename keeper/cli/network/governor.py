@@ -5,7 +5,8 @@ version 7, the governor also lifts curses and excludes feeds.
 """
 
 from collections.abc import Awaitable, Callable
-from functools import partial
+from dataclasses import dataclass
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,9 +15,9 @@ import typer
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import new_session
-from keeper.cli.common.options import chain_option
-from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
-from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
+from keeper.cli.common.options import chain_option, with_options
+from keeper.cli.common.output import JsonFlag, print_json, print_table
+from keeper.cli.common.trader import NetworkOptions, with_network
 from keeper.cli.network.unsigned import (
     CallFormat,
     GovernorKey,
@@ -45,19 +46,65 @@ LiftNow = Annotated[
 ]
 
 
+@dataclass(frozen=True)
+class _Sender(NetworkOptions):
+    """The options of a command that sends the governor's calls, or prints them."""
+
+    key: GovernorKey = None
+    call_format: Print = None
+    as_json: JsonFlag = False
+
+    def __post_init__(self) -> None:
+        require_key_or_print(self.key, self.call_format)
+
+    @cached_property
+    def connection(self) -> Connection:
+        return self.connect(self.key)
+
+    def perform(self, action: Action, title: str, chain: int | None) -> None:
+        """Send or print an action's calls. Each printed chain takes one line."""
+        connection, call_format = self.connection, self.call_format
+        chains = chosen_chains(connection.spec, chain)
+        if call_format is CallFormat.SAFE and len(chains) > 1:
+            remedy = f"repeat the command with --chain for each of {', '.join(map(str, chains))}"
+            raise ConfigError("a Safe's file covers one chain", remedy=remedy)
+
+        async def on_chain(session: Session, role: Governor) -> Any:
+            if call_format is None:
+                assert connection.signer is not None
+                return await role.send(action, connection.signer)
+            calls = await action(role)
+            return await unsigned(session, calls, call_format, title) if calls.data else None
+
+        results, errors = run_async(_on_chains, connection, chains, on_chain)
+        for chain_id, result in results.items():
+            if not result:
+                typer.echo(f"chain {chain_id}: nothing to {title}", err=True)
+            elif call_format is not None:
+                print_json(result)
+            elif not self.as_json:
+                typer.echo(f"chain {chain_id}: done in {', '.join(result)}")
+        if self.as_json and call_format is None:
+            print_json([{"chain": chain_id, "sent": sent} for chain_id, sent in results.items()])
+        _raise_errors(errors)
+
+
+@dataclass(frozen=True)
+class _Nominee(_Sender):
+    key: Annotated[Path | None, typer.Option(help="The nominee's keystore or key file.")] = None
+
+
+with_sender = with_options(sender=_Sender)
+
+
 @app.command()
-def show(
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_network
+def show(where: NetworkOptions, as_json: JsonFlag = False) -> None:
     """Show each chain's governor, its nominee and its pause, and the cursed actions.
 
     `keeper status` shows a quorum's pause.
     """
-    connection = connect(network, home, rpc, None, api)
+    connection = where.connect()
     chains = [chain.id for chain in connection.spec.chains]
     results, errors = run_async(_on_chains, connection, chains, lambda _, role: role.status())
     if as_json:
@@ -78,42 +125,22 @@ def show(
 
 
 @app.command()
-def pause(
-    chain: OneChain = None,
-    key: GovernorKey = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_sender
+def pause(sender: _Sender, chain: OneChain = None) -> None:
     """Stop new positions and withdrawals for six hours, at most once a week on each chain.
 
     Reductions and liquidations go on. Before contract version 7, a pause has no end, also stops
     liquidations, and spreads from the hub to all chains.
     """
-    require_key_or_print(key, call_format)
-    _perform(
-        Governor.pause, "pause", connect(network, home, rpc, key, api), chain, call_format, as_json
-    )
+    sender.perform(Governor.pause, "pause", chain)
 
 
 @app.command()
-def resume(
-    chain: OneChain = None,
-    key: GovernorKey = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_sender
+def resume(sender: _Sender, chain: OneChain = None) -> None:
     """End the governor's pause. Before contract version 7, liquidations wait a little longer."""
-    require_key_or_print(key, call_format)
-    connection = connect(network, home, rpc, key, api)
-    _perform(Governor.resume, "resume", connection, chain, call_format, as_json)
+    sender.perform(Governor.resume, "resume", chain)
+    connection = sender.connection
     left_out = [spec.id for spec in connection.spec.chains if spec.ledger and chain is None]
     statuses, errors = run_async(_on_chains, connection, left_out, lambda _, role: role.status())
     errors += [
@@ -125,148 +152,56 @@ def resume(
 
 
 @app.command()
-def lift(
-    chain: CursedChain,
-    now: LiftNow = False,
-    key: GovernorKey = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_sender
+def lift(sender: _Sender, chain: CursedChain, now: LiftNow = False) -> None:
     """Before contract version 7, end the curse of a chain that has reverted a final block.
 
     The network then trusts the chain's present state. Payments that relied on the reverted blocks
     are not undone. The command refuses until their decisions have expired, usually for an hour.
     """
-    require_key_or_print(key, call_format)
-    action = partial(Governor.lift, is_immediate=now)
-    _perform(action, "lift", connect(network, home, rpc, key, api), chain, call_format, as_json)
+    sender.perform(partial(Governor.lift, is_immediate=now), "lift", chain)
 
 
 @app.command()
-def exclude_feed(
-    market: FeedSymbol,
-    chain: FeedChain,
-    key: GovernorKey = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_sender
+def exclude_feed(sender: _Sender, market: FeedSymbol, chain: FeedChain) -> None:
     """Before contract version 7, leave a broken feed out of its asset's price.
 
     The call goes to the hub. Once it is final, keepers also stop entry at the feed's venue.
     """
-    require_key_or_print(key, call_format)
-    connection = connect(network, home, rpc, key, api)
-    feed = chosen_feed(connection.spec, chain, market)
+    feed = chosen_feed(sender.connection.spec, chain, market)
     action = partial(Governor.exclude_feed, chain=ChainId(chain), feed=feed)
-    _perform(action, "exclude", connection, connection.spec.hub, call_format, as_json)
+    sender.perform(action, "exclude", sender.connection.spec.hub)
 
 
 @app.command()
-def include_feed(
-    market: FeedSymbol,
-    chain: FeedChain,
-    key: GovernorKey = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_sender
+def include_feed(sender: _Sender, market: FeedSymbol, chain: FeedChain) -> None:
     """Before contract version 7, count a feed again that the governor has excluded."""
-    require_key_or_print(key, call_format)
-    connection = connect(network, home, rpc, key, api)
-    feed = chosen_feed(connection.spec, chain, market)
+    feed = chosen_feed(sender.connection.spec, chain, market)
     action = partial(Governor.include_feed, chain=ChainId(chain), feed=feed)
-    _perform(action, "include", connection, connection.spec.hub, call_format, as_json)
+    sender.perform(action, "include", sender.connection.spec.hub)
 
 
 @app.command()
+@with_sender
 def hand_over(
+    sender: _Sender,
     to: Annotated[
         str, typer.Argument(help="The nominee's address; `none` withdraws a nomination.")
     ],
     chain: OneChain = None,
-    key: GovernorKey = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
 ) -> None:
     """Nominate the next governor. The present one keeps the role until the nominee accepts."""
-    require_key_or_print(key, call_format)
     nominee = NOBODY if to == "none" else parse_address_option(to, "TO")
-    action = partial(Governor.hand_over, nominee=nominee)
-    _perform(
-        action, "hand over", connect(network, home, rpc, key, api), chain, call_format, as_json
-    )
+    sender.perform(partial(Governor.hand_over, nominee=nominee), "hand over", chain)
 
 
 @app.command()
-def accept(
-    chain: OneChain = None,
-    key: Annotated[Path | None, typer.Option(help="The nominee's keystore or key file.")] = None,
-    call_format: Print = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_options(sender=_Nominee)
+def accept(sender: _Nominee, chain: OneChain = None) -> None:
     """Become the governor after a nomination."""
-    require_key_or_print(key, call_format)
-    _perform(
-        Governor.accept,
-        "accept",
-        connect(network, home, rpc, key, api),
-        chain,
-        call_format,
-        as_json,
-    )
-
-
-def _perform(
-    action: Action,
-    title: str,
-    connection: Connection,
-    chain: int | None,
-    call_format: CallFormat | None,
-    as_json: bool,
-) -> None:
-    """Send or print an action's calls. Each printed chain takes one line."""
-    chains = chosen_chains(connection.spec, chain)
-    if call_format is CallFormat.SAFE and len(chains) > 1:
-        remedy = f"repeat the command with --chain for each of {', '.join(map(str, chains))}"
-        raise ConfigError("a Safe's file covers one chain", remedy=remedy)
-
-    async def perform(session: Session, role: Governor) -> Any:
-        if call_format is None:
-            assert connection.signer is not None
-            return await role.send(action, connection.signer)
-        calls = await action(role)
-        return await unsigned(session, calls, call_format, title) if calls.data else None
-
-    results, errors = run_async(_on_chains, connection, chains, perform)
-    for chain_id, result in results.items():
-        if not result:
-            typer.echo(f"chain {chain_id}: nothing to {title}", err=True)
-        elif call_format is not None:
-            print_json(result)
-        elif not as_json:
-            typer.echo(f"chain {chain_id}: done in {', '.join(result)}")
-    if as_json and call_format is None:
-        print_json([{"chain": chain_id, "sent": sent} for chain_id, sent in results.items()])
-    _raise_errors(errors)
+    sender.perform(Governor.accept, "accept", chain)
 
 
 def chosen_chains(network: NetworkSpec, chain: int | None) -> list[ChainId]:

@@ -6,18 +6,16 @@ assets, `places` are the markets in which it can trade, and `says` is its explan
 
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import typer
 
 from keeper.cli.common.keeper_api import ask_keeper
-from keeper.cli.common.output import JsonFlag, print_json, print_table
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError
 from keeper.settings import config
 
 app = typer.Typer(help="Inspect the hedging policy's exposure and trades.", no_args_is_help=True)
-
-HomeOption = Annotated[Path, typer.Option(help="The keeper's home.")]
 
 
 def hedging_status(home: Path) -> dict[str, Any]:
@@ -39,7 +37,7 @@ def hedging_status(home: Path) -> dict[str, Any]:
 
 
 @app.command()
-def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
+def show(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show the open exposure per asset and the trading cost at each venue."""
     value = hedging_status(home)
     warnings = value.get("warnings", [])
@@ -75,7 +73,7 @@ def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
 
 
 @app.command()
-def plan(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
+def plan(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show the trades that the policy wants on the latest view. Only live mode sends them."""
     coins = hedging_status(home)["coins"]
     if as_json:
@@ -86,7 +84,7 @@ def plan(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
 
 
 @app.command()
-def explain(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
+def explain(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show the latest trades with their time, chain, state and reason."""
     trades = hedging_status(home)["trades"]
     if as_json:

@@ -24,21 +24,22 @@ from keeper.cli.common.exchanges import Exchanges, exchanges_section
 from keeper.cli.common.keeper_api import dashboard_url
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret, session_of
-from keeper.cli.common.options import AMOUNT
+from keeper.cli.common.options import AMOUNT, was_given
 from keeper.cli.common.output import print_rows
-from keeper.cli.devnet.bond import ether_text, parse_bond
+from keeper.cli.devnet.bond import parse_bond
 from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.network import approve
 from keeper.cli.network.bond import (
     check_funds,
     check_posted,
+    ether_text,
     fund_senders,
     has_bond,
     join_bond,
     parse_wei,
 )
 from keeper.cli.run import log_threshold, run
-from keeper.common.crypto.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST, write_new
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
@@ -182,12 +183,8 @@ def join(
         if chains or peers or address:
             _check_repeated_options(home, chains, peers, address, p2p_port)
     else:
-        port_given = (
-            getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
-        )
-        _create_devnet_home(
-            running, home, p2p_port if port_given else free_port(), chains, peers, address
-        )
+        port = p2p_port if was_given(context, "p2p_port") else free_port()
+        _create_devnet_home(running, home, port, chains, peers, address)
     for policy_name in policy or ():
         _set_live(home, policy_name)
     kinds = config.load(home).policies
@@ -235,8 +232,7 @@ def _devnet_admin(home: Path) -> bytes:
     """Return the address of a devnet bond's admin, and create its key file if there is none."""
     path = home / ADMIN_KEY
     if not path.exists():
-        path.touch(mode=0o600)
-        path.write_text(secrets.token_hex(32) + "\n")
+        write_new(path, f"{secrets.token_hex(32)}\n".encode())
     return address_of(read_secret(path))
 
 

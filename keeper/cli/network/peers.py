@@ -5,12 +5,12 @@ A "relayed" peer is not connected directly, but is reached through another peer.
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import typer
 
 from keeper.cli.common.keeper_api import ask_keeper
-from keeper.cli.common.output import JsonFlag, print_json, print_table
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
 from keeper.common.reasons import TEXTS, Reason
 from keeper.settings import config
 
@@ -54,10 +54,7 @@ def _dropped(drops: Mapping[str, int]) -> str:
 
 
 @app.command()
-def peers(
-    home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+def peers(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show each peer's role, connection, latency, penalty score and dropped messages.
 
     Lateness is the time by which a peer's votes arrive after the first vote.

@@ -114,10 +114,8 @@ class _ChainVaults:
         An interrupted command resumes its vote, which a new epoch or election may have discarded.
         """
         vault, data = self.current.vault, encode_call("Vault", "hand_over", successor)
-        call, again = (
-            BatchCall(vault, data, min_gas=VOTE_GAS),
-            Call(vault, data, keys.address_of(key)),
-        )
+        call = BatchCall(vault, data, min_gas=VOTE_GAS)
+        again = Call(vault, data, keys.address_of(key))
         before = (await self.session.read(self.id, lambda on: on.head())).ref
 
         async def can_vote(chain: EvmChain) -> bool:

@@ -18,7 +18,14 @@ from rich.text import Text
 from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
-from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.common.output import (
+    JsonFlag,
+    console,
+    print_json,
+    print_rows,
+    print_table,
+    print_value,
+)
 from keeper.cli.policy import (
     backtest,
     compare,
@@ -31,18 +38,13 @@ from keeper.cli.policy import (
     sweep,
 )
 from keeper.cli.policy.options import (
-    ColumnOption,
     ConfigFile,
     DataOption,
-    DatesOption,
-    DecimalOption,
-    MarketOption,
     PolicyName,
-    SkipBad,
     read_config,
-    read_options_of,
     user_errors,
     with_progress,
+    with_reading,
 )
 from keeper.node.policy_runtime.versions import VersionStore
 from keeper.settings.config import load
@@ -172,18 +174,15 @@ def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
 
 
 @app.command()
+@with_reading
 def check(
+    read_options: ReadOptions,
     policy: PolicyName,
     config: ConfigFile = None,
     record: Annotated[
         Path | None, typer.Option(help="Record, price file or named day to take views from.")
     ] = None,
     data: DataOption = Path(),
-    market: MarketOption = "",
-    decimal: DecimalOption = None,
-    dates: DatesOption = None,
-    skip_bad: SkipBad = False,
-    columns: ColumnOption = None,
     budget_ms: Annotated[int, typer.Option(help="Time budget; 0 uses the policy's own.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
@@ -194,19 +193,12 @@ def check(
     with user_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms)
         manifest = discovery.describe(spec.target)
-        read_options = read_options_of(market, decimal, dates, skip_bad, columns)
         views = views_for(manifest["kind"], record, data, read_options)
         isolation = discovery.isolation()
         report = with_progress(
             len(views),
             as_json,
-            lambda step: run_async(
-                checks.check_policy,
-                spec,
-                views,
-                manifest["schema"],
-                step,
-            ),
+            partial(run_async, checks.check_policy, spec, views, manifest["schema"]),
         )
     if report.prints:
         typer.echo(f"printed by {policy}:\n{report.prints.rstrip()}", err=True)
@@ -270,7 +262,7 @@ def promote(
         kind = discovery.describe(discovery.spec_of(policy).target)["kind"]
         control.check_promotion(home, policy, kind, to)
         change = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
-    print_json(change) if as_json else print_rows(f"{policy} at {home}", list(change.items()))
+    print_value(f"{policy} at {home}", change, as_json=as_json)
 
 
 def failed_check(policy: str, home: Path, kind: str) -> str:

@@ -5,7 +5,13 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.common.output import (
+    JsonFlag,
+    console,
+    print_json,
+    print_table,
+    print_value,
+)
 from keeper.cli.policy.options import (
     ConfigFile,
     DataOption,
@@ -179,7 +185,7 @@ def days(
         with user_errors():
             datasets.save_day(save, out, data)
         facts: dict[str, Any] = {"scenario": save, "prices": str(out)}
-        print_json(facts) if as_json else print_rows("written", list(facts.items()))
+        print_value("written", facts, as_json=as_json)
         return
     rows = [(name, day.about) for name, day in datasets.DAYS.items()]
     if as_json:

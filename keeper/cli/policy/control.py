@@ -12,7 +12,13 @@ import typer
 from keeper.cli.common.keeper_api import is_running
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import duration_option
-from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.common.output import (
+    JsonFlag,
+    console,
+    print_json,
+    print_table,
+    print_value,
+)
 from keeper.cli.policy.options import user_errors
 from keeper.common.errors import ConfigError
 from keeper.node.policy_runtime.swap import SwapAnswer, SwapRequest
@@ -149,7 +155,7 @@ def swap(
             raise ValueError(f"{policy} is a {its_kind} policy, not a {kind} policy")
         request = SwapRequest(uuid.uuid4().hex, version, shadow, fresh_state)
         facts = _deploy(settings, _kind_of(settings, its_kind, bool), request, as_json)
-    print_json(facts) if as_json else print_rows("swapped", list(facts.items()))
+    print_value("swapped", facts, as_json=as_json)
 
 
 def rollback(
@@ -166,7 +172,7 @@ def rollback(
             raise ConfigError(f"the {chosen} policy has no earlier version", where=str(home))
         request = SwapRequest(uuid.uuid4().hex, previous, fresh_state=fresh_state)
         facts = _deploy(settings, chosen, request, as_json)
-    print_json(facts) if as_json else print_rows("rolled back", list(facts.items()))
+    print_value("rolled back", facts, as_json=as_json)
 
 
 def _deploy(settings: Config, kind: str, request: SwapRequest, quiet: bool) -> dict[str, Any]:
@@ -175,7 +181,9 @@ def _deploy(settings: Config, kind: str, request: SwapRequest, quiet: bool) -> d
     facts: dict[str, Any] = {"kind": kind, "policy": version.name, "code_hash": version.hash}
     renames = _target_of(name, settings.home) != version.source
     # Such settings would be checked and not applied, or be lost with the name.
-    dropped = [version.name] * (version.name != name) + [name] * renames
+    dropped = [version.name] if version.name != name else []
+    if renames:
+        dropped.append(name)
     with_settings = (one for one in dropped if discovery.split_settings(one, settings.home)[1])
     if inline := next(with_settings, ""):
         raise ConfigError(

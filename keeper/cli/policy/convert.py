@@ -9,23 +9,20 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.policy.options import (
     CandlePath,
-    ColumnOption,
-    DatesOption,
-    DecimalOption,
-    MarketOption,
     PathOption,
-    SkipBad,
     protect_inputs,
-    read_options_of,
     user_errors,
+    with_reading,
 )
 from policies.data import convert as converter
-from policies.data.series import read
+from policies.data.series import ReadOptions, read
 from policies.data.sources import accounts_or_count, notes_in
 from policies.records.format import head_of
 
 
+@with_reading
 def convert(
+    read_options: ReadOptions,
     series: Annotated[
         Path,
         typer.Argument(help="Prices as CSV, JSON, JSON Lines, Parquet or Feather."),
@@ -42,18 +39,12 @@ def convert(
         list[Path] | None, typer.Option(help="More files: other markets, or later days; repeat.")
     ] = None,
     path: PathOption = CandlePath.RANDOM,
-    market: MarketOption = "",
-    decimal: DecimalOption = None,
-    dates: DatesOption = None,
-    skip_bad: SkipBad = False,
-    columns: ColumnOption = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Convert price series into a record for backtests.
 
     Rows may be unordered or duplicated, and gaps are removed. Every correction is reported.
     """
-    read_options = read_options_of(market, decimal, dates, skip_bad, columns)
     with user_errors():
         files = (series, *(also or ()))
         protect_inputs((out,), (*files, own))  # refuses to overwrite an input file

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.cli.common.output import JsonFlag, print_value
 from keeper.cli.policy.options import ProgressCallback, user_errors, with_progress
 from keeper.common.storage.files import replace_file
 from keeper.venues.exchanges.candles import Candle, CandleSource
@@ -64,7 +64,7 @@ def download(
         "gaps": sum(map(bool, gaps)),
         "candles_in_gaps": sum(gaps),
     }
-    print_json(facts) if as_json else print_rows("downloaded", list(facts.items()))
+    print_value("downloaded", facts, as_json=as_json)
 
 
 def _utc(at_ms: int) -> str:

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, Protocol
 import typer
 from rich.progress import Progress
 
+from keeper.cli.common.options import with_options
 from keeper.cli.common.output import console
 from keeper.common.errors import ConfigError, LocalError
 from policies.backtest.score import Score
@@ -38,12 +39,6 @@ ConfigFile = Annotated[
 DataOption = Annotated[
     Path,
     typer.Option("--data", help="Directory with your downloaded price files for the named days."),
-]
-MarketOption = Annotated[
-    str,
-    typer.Option(
-        "--market", help="The file's market, such as BTC-USD, or which of its markets to use."
-    ),
 ]
 DecimalOption = Annotated[
     Literal["point", "comma"] | None,
@@ -94,14 +89,20 @@ def check_page(html: Path | None) -> None:
 
 
 def read_options_of(
-    market: str,
-    decimal: str | None,
-    dates: str | None,
-    skip_bad: bool,
-    columns: Sequence[str] | None = None,
+    market: Annotated[
+        str,
+        typer.Option(help="The file's market, such as BTC-USD, or which of its markets to use."),
+    ] = "",
+    decimal: DecimalOption = None,
+    dates: DatesOption = None,
+    skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
 ) -> ReadOptions:
     """Return the options for reading a price file."""
     return ReadOptions(market, decimal or "", dates or "", skip_bad, columns=tuple(columns or ()))
+
+
+with_reading = with_options(read_options=read_options_of)
 
 
 @contextmanager

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.options import percent_option
+from keeper.cli.common.options import percent_option, was_given
 from keeper.cli.common.output import console, print_json, print_table
 from keeper.cli.policy.options import print_policy_output, with_progress
 from policies.api import Kind
@@ -54,12 +54,6 @@ _ONLY_WITH_PRICES = (
 )  # fmt: skip
 
 
-def is_given(context: typer.Context, name: str) -> bool:
-    """Return whether the user gave a parameter of the command."""
-    source = context.get_parameter_source(name)
-    return source is not None and source.name != "DEFAULT"
-
-
 def runs_on_orders(
     context: typer.Context, options: RoutingOptions, specs: Sequence[PolicySpec]
 ) -> bool:
@@ -69,11 +63,11 @@ def runs_on_orders(
         ValueError: it does, and an option applies only to prices.
     """
     if options == RoutingOptions():
-        has_prices = is_given(context, "record") or is_given(context, "scenario")
+        has_prices = was_given(context, "record") or was_given(context, "scenario")
         if has_prices or describe(specs[0].target)["kind"] not in (Kind.ROUTING, Kind.FILLING):
             return False
     for option in context.command.params:
-        if option.name in _ONLY_WITH_PRICES and is_given(context, option.name):
+        if option.name in _ONLY_WITH_PRICES and was_given(context, option.name):
             name = "file of prices" if option.name == "record" else option.opts[0]
             advice = "; `keeper policy compare` runs many flows" if name == "--seeds" else ""
             raise ValueError(f"a backtest on orders takes no {name}{advice}")
@@ -93,7 +87,7 @@ def backtest_on_orders(
         None,
         given["as_json"] or given["in_process"],
         lambda step: backtest_routing(
-            *(specs if is_given(context, "policy") else specs[1:]),
+            *(specs if was_given(context, "policy") else specs[1:]),
             orders=options,
             settings=settings,
             against=given["against"] or (),

@@ -9,7 +9,7 @@ winner pays, in µUSD.
 
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from functools import partial
 from itertools import groupby, islice
@@ -22,32 +22,26 @@ import typer
 from rich.pretty import pretty_repr
 
 from keeper.cli.common.loop import run_async
-from keeper.cli.common.options import chain_option, duration_option
+from keeper.cli.common.options import chain_option, duration_option, was_given
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy.options import (
-    ColumnOption,
     ConfigFile,
     DataOption,
-    DatesOption,
-    DecimalOption,
-    MarketOption,
     PolicyName,
-    ProgressCallback,
-    SkipBad,
     read_config,
-    read_options_of,
     user_errors,
     with_progress,
+    with_reading,
 )
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
-from keeper.devnet.drill.report import Drill
 from keeper.settings.config import load as load_config
 from keeper.settings.network import load as load_network
 from policies.api import Decision, Kind
 from policies.backtest import report
 from policies.backtest.records import own_record
 from policies.backtest.records.recorded import require_decisions
+from policies.data.series import ReadOptions
 from policies.data.sources import as_record
 from policies.records import replay
 from policies.records.auction import AuctionRecord
@@ -59,48 +53,16 @@ from policies.records.older_auctions import keeper_of
 from policies.records.pretty import readable, views_in
 from policies.records.tasks import TaskSummary, tasks_of
 from policies.sandbox import discovery
-from policies.sandbox.host import PolicySpec
 from policies.views import DEFINITIONS
 
 NO_OUTCOME = "The record has no outcome yet. It follows once the award's end is final"
 
 
-def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[ProgressCallback], Drill]:
-    """Return the drill of a node's network."""
-    from keeper.devnet.drill import network as drills
-
-    loaded = load_config(home)
-    network = load_network(loaded.network_file)
-    endpoints = {chain.id: loaded.endpoints[chain.id][0] for chain in network.chains}
-    parent = drills.newest_snapshot(loaded.store_file)
-    return lambda step: run_async(
-        partial(drills.drill, network, endpoints, spec, cache, parent, step)
-    )
-
-
-def drill_pool(
-    rpc: str,
-    chain: int,
-    contracts: tuple[str, str, str],
-    token: list[str],
-    falls: str,
-    from_block: int,
-    spec: PolicySpec,
-    cache: Path,
-) -> Callable[[ProgressCallback], Drill]:
-    """Return the drill of an Aave v3 pool."""
-    from keeper.devnet.drill import aave as drills
-
-    if not rpc:
-        raise ValueError("name a keeper with --home, or an Aave v3 pool with --rpc and --pool")
-    tokens = {}
-    for reserve in token:
-        name, _, address = reserve.partition("=")
-        if not name or not address:
-            raise ValueError(f"{reserve!r} is not a reserve; write --token SYMBOL=ADDRESS")
-        tokens[name] = address
-    target = drills.target_of(rpc, chain, contracts, tokens, falls, from_block)
-    return lambda step: run_async(partial(drills.drill, target, spec, cache, step))
+def _reserve(text: str) -> tuple[str, str]:
+    name, _, address = text.partition("=")
+    if not name or not address:
+        raise ValueError(f"{text!r} is not a reserve; write --token SYMBOL=ADDRESS")
+    return name, address
 
 
 def follow(record: Path, seconds: float) -> Iterator[Entry]:
@@ -148,16 +110,24 @@ def drill(
     collateral price falls. Nothing is sent to the real chains. The exit status is 1 if an account
     was not liquidated.
     """
+    from keeper.devnet.drill import aave, network
+
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     with user_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms=5_000)
         if home is not None:
-            work = drill_network(home, spec, cache)
+            settings = load_config(home)
+            forked = load_network(settings.network_file)
+            endpoints = {one.id: settings.endpoints[one.id][0] for one in forked.chains}
+            parent = network.newest_snapshot(settings.store_file)
+            work = partial(network.drill, forked, endpoints, spec, cache, parent)
+        elif rpc:
+            tokens = dict(map(_reserve, token or ()))
+            target = aave.target_of(rpc, chain, (pool, data, oracle), tokens, falls, from_block)
+            work = partial(aave.drill, target, spec, cache)
         else:
-            work = drill_pool(
-                rpc, chain, (pool, data, oracle), token or [], falls, from_block, spec, cache
-            )
-        result = with_progress(None, as_json, work)
+            raise ValueError("name a keeper with --home, or an Aave v3 pool with --rpc and --pool")
+        result = with_progress(None, as_json, lambda step: run_async(work, step))
     if as_json:
         print_json(result.as_json())
     else:
@@ -230,8 +200,7 @@ def replay_(
     Exits with status 1 if a decision differs. The wording of a reason is not compared.
     """
     with user_errors():
-        source = context.get_parameter_source("policy")
-        if source is None or source.name == "DEFAULT":
+        if not was_given(context, "policy"):
             policy = _installed(replay.first_policy_name(record, venue), record)
         spec = discovery.spec_of(policy, read_config(config))
         result = run_async(replay.replay, spec, record, venue)
@@ -476,14 +445,11 @@ def _won_text(listing: TaskSummary) -> str:
     return "no" if listing.lost is None else f"no: {listing.lost.replace('_', ' ')}"
 
 
+@with_reading
 def view(
+    read_options: ReadOptions,
     record: Annotated[Path, typer.Argument(help="A record, any price file, or a named day.")],
     data: DataOption = Path(),
-    market: MarketOption = "",
-    decimal: DecimalOption = None,
-    dates: DatesOption = None,
-    skip_bad: SkipBad = False,
-    columns: ColumnOption = None,
     number: Annotated[
         int, typer.Option(min=0, help="The number of the view; 0: the first with a task.")
     ] = 0,
@@ -493,7 +459,6 @@ def view(
     as_json: JsonFlag = False,
 ) -> None:
     """Print one view (market state) as a policy receives it."""
-    read_options = read_options_of(market, decimal, dates, skip_bad, columns)
     with user_errors(), as_record(str(record), read_options, data=data) as path:
         views = views_in(path, DEFINITIONS[kind].label if kind else None)
         if number:

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from keeper.cli.common.options import was_given
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.cli.policy.backtest import FromOption, ScenarioOption, VenueOption
 from keeper.cli.policy.options import (
@@ -16,7 +17,6 @@ from keeper.cli.policy.options import (
     user_errors,
     with_progress,
 )
-from keeper.cli.policy.orders import is_given
 from keeper.cli.policy.world import WORLD_OPTIONS, PolicyOption, at_home, inputs_of, with_world
 from policies.backtest import commands, report
 from policies.backtest.sweeps import page as sweep_report
@@ -198,7 +198,7 @@ def _backtest_of_best(result: Sweep, context: typer.Context) -> str:
     words = ["keeper", "policy", "backtest", *([] if given["scenario"] else [str(given["record"])])]
     words += ["--policy", commands.name_of(result.policy)]
     for option in context.command.params:
-        if option.name in _AS_IN_BACKTEST and is_given(context, option.name):
+        if option.name in _AS_IN_BACKTEST and was_given(context, option.name):
             values = given[option.name] if option.multiple else [given[option.name]]
             for value in values:
                 words += [option.opts[0]] if value is True else [option.opts[0], str(value)]

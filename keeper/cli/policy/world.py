@@ -1,9 +1,8 @@
 """The options with which `backtest`, `sweep` and `compare` change the default world."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import wraps
 from inspect import signature
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,19 +10,14 @@ from typing import Annotated, Any
 import typer
 from msgspec.structs import replace as replace_struct
 
-from keeper.cli.common.options import amount_option, duration_option, percent_option
+from keeper.cli.common.options import amount_option, duration_option, percent_option, with_options
 from keeper.cli.common.output import console
 from keeper.cli.policy.options import (
     CandlePath,
-    ColumnOption,
     DataOption,
-    DatesOption,
-    DecimalOption,
-    MarketOption,
     PathOption,
-    SkipBad,
-    read_options_of,
     user_errors,
+    with_reading,
 )
 from keeper.cli.policy.orders import FeeOption, FillingOption, HomeOption, OrdersOption
 from keeper.node.policy_runtime.versions import SourceWatch, VersionStore
@@ -36,6 +30,7 @@ from policies.backtest.notebook import kind_of
 from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.trial import Settings
 from policies.backtest.world import CHAIN, ON_ORDERS, WorldOptions
+from policies.data.series import ReadOptions
 from policies.data.signals import read_signals
 from policies.sandbox.discovery import describe, spec_of
 from policies.sandbox.process import PolicySpec
@@ -52,7 +47,9 @@ def _ether_option(help_text: str) -> Any:
     return amount_option(help_text, minimum=0.01, maximum=1_000_000, whole=False, dollars=False)
 
 
+@with_reading
 def _world(
+    read_options: ReadOptions,
     against: Annotated[
         list[str] | None,
         typer.Option(
@@ -128,15 +125,9 @@ def _world(
     filling: FillingOption = "",
     fee: FeeOption = None,
     data: DataOption = Path(),
-    market: MarketOption = "",
-    decimal: DecimalOption = None,
-    dates: DatesOption = None,
-    skip_bad: SkipBad = False,
-    columns: ColumnOption = None,
 ) -> WorldOptions:
-    how = read_options_of(market, decimal, dates, skip_bad, columns)
     with user_errors():
-        history = None if signals is None else read_signals(signals, how)
+        history = None if signals is None else read_signals(signals, read_options)
         if home is not None:
             _name_edits(_folder_of(home))
     known = (name for name in CHAINS if chain_id(name) == chain_id(chain) is not None)
@@ -161,28 +152,14 @@ def _world(
         unlimited_bond=unlimited_bond,
         random_path=path is CandlePath.RANDOM,
         accounts=accounts,
-        how=how,
+        how=read_options,
         data=data,
         orders=RoutingOptions(orders, filling, fee, home),
     )
 
 
 WORLD_OPTIONS = signature(_world).parameters
-
-
-def with_world(command: Callable[..., None]) -> Callable[..., None]:
-    """Replace a command's parameter `world` by the options that make one."""
-
-    @wraps(command)
-    def run(**values: Any) -> None:
-        world = _world(**{name: values.pop(name) for name in WORLD_OPTIONS})
-        command(world=world, **values)
-
-    own = [one for one in signature(command).parameters.values() if one.name != "world"]
-    vars(run)["__signature__"] = signature(command).replace(
-        parameters=[*own, *WORLD_OPTIONS.values()]
-    )
-    return run
+with_world = with_options(world=_world)
 
 
 def inputs_of(world: WorldOptions) -> tuple[Path | str | None, ...]:

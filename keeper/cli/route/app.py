@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.amounts import with_chain_ids
-from keeper.cli.common.options import amount_option, duration_option
+from keeper.cli.common.options import amount_option, duration_option, with_options
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.route import check, lanes, pools, rebalance
 from keeper.cli.route.gas import GasOption, gas_costs
@@ -29,50 +29,37 @@ app.command("rebalance")(rebalance.plan)
 _ANY_GAP_PPB = 10**9
 """A gap of 100 %: `explain` verifies the bound, and reports the gap without limiting it."""
 
-GraphFile = Annotated[Path, typer.Option("--graph", help="The lanes and pools, as JSON.")]
-Origin = Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")]
-Target = Annotated[str, typer.Option("--to", help="Where they are wanted, as chain:SYMBOL.")]
-Amount = Annotated[
-    int,
-    amount_option("The amount to send, in the asset's smallest unit.", minimum=1, dollars=False),
-]
-Deadline = Annotated[int, duration_option("Time until delivery; 0: none.")]
-Limits = Annotated[
-    list[str] | None, typer.Option("--limit", help="Maximum exposure to a verifier: 0x…=amount.")
-]
-
 
 def _load_and_quote(
-    path: Path,
-    origin: str,
-    target: str,
-    amount: int,
-    deadline: int,
-    limits: list[str] | None,
-    gas: list[str] | None,
+    graph: Annotated[Path, typer.Option(help="The lanes and pools, as JSON.")],
+    origin: Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")],
+    target: Annotated[str, typer.Option("--to", help="Where they are wanted, as chain:SYMBOL.")],
+    amount: Annotated[
+        int,
+        amount_option(
+            "The amount to send, in the asset's smallest unit.", minimum=1, dollars=False
+        ),
+    ],
+    deadline: Annotated[int, duration_option("Time until delivery; 0: none.")] = 0,
+    limit: Annotated[
+        list[str] | None, typer.Option(help="Maximum exposure to a verifier: 0x…=amount.")
+    ] = None,
+    gas: GasOption = None,
 ) -> tuple[Graph, Quote]:
-    graph = read_graph(path)
+    own = read_graph(graph)
     start, end = parse_place(with_chain_ids(origin)), parse_place(with_chain_ids(target))
     if start == end:
         raise ConfigError(f"--from and --to are both {origin}")
-    exposure = tuple(map(rebalance.parse_limit, limits or ()))
+    exposure = tuple(map(rebalance.parse_limit, limit or ()))
     request = RouteRequest(start, end, amount, deadline * 1000, exposure)
-    return graph, quote(graph, request, gas_costs(gas, graph, request))
+    return own, quote(own, request, gas_costs(gas, own, request))
 
 
 @app.command("quote")
-def quote_(
-    graph: GraphFile,
-    origin: Origin,
-    target: Target,
-    amount: Amount,
-    deadline: Deadline = 0,
-    limit: Limits = None,
-    gas: GasOption = None,
-    as_json: JsonFlag = False,
-) -> None:
+@with_options(route=_load_and_quote)
+def quote_(route: tuple[Graph, Quote], as_json: JsonFlag = False) -> None:
     """Show the best plan, hop by hop; with --json a plan that others can check."""
-    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit, gas)
+    route_graph, best = route
     if as_json:
         print_json(_quote_json(route_graph, best))
         return
@@ -92,18 +79,10 @@ def quote_(
 
 
 @app.command()
-def explain(
-    graph: GraphFile,
-    origin: Origin,
-    target: Target,
-    amount: Amount,
-    deadline: Deadline = 0,
-    limit: Limits = None,
-    gas: GasOption = None,
-    as_json: JsonFlag = False,
-) -> None:
+@with_options(route=_load_and_quote)
+def explain(route: tuple[Graph, Quote], as_json: JsonFlag = False) -> None:
     """Draw the plan, list the excluded edges with reasons, and verify its optimality bound."""
-    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit, gas)
+    route_graph, best = route
     error = check_quote(route_graph, best.request, best, allowed_ppb=_ANY_GAP_PPB)
     if as_json:
         print_json({**_quote_json(route_graph, best), "check": error or "ok"})

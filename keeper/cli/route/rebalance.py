@@ -19,7 +19,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.route.files import read_graph
 from keeper.route.netting import TransferRequest, net
 from keeper.route.quote import name_of
-from keeper.route.rebalance import Move, Rebalance, RebalancingProblem, exposure_of, rebalance
+from keeper.route.rebalance import Rebalance, RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
 
 Amounts = tuple[tuple[ChainId, int], ...]
@@ -90,7 +90,12 @@ def plan(
         print_json({**_rebalance_json(solution, tail_loss), "netted": sum(netted)})
         return
     rows = [
-        (_path_text(move), move.amount, move.arrives, _latency_text(move))
+        (
+            ", ".join(map(name_of, move.path)),
+            move.amount,
+            move.arrives,
+            f"{move.latency_ms / 1000:g} s",
+        )
         for move in solution.moves
     ]
     print_table(("through", "amount", "received", "arrives after"), rows, "Moves")
@@ -149,14 +154,6 @@ def parse_limit(text: str) -> tuple[bytes, int]:
         return read_bytes(verifier, 32), int(amount)
     except ValueError as error:
         raise ConfigError(f"{text!r} is not a limit; write 0x…=AMOUNT") from error
-
-
-def _path_text(move: Move) -> str:
-    return ", ".join(name_of(lane) for lane in move.path)
-
-
-def _latency_text(move: Move) -> str:
-    return f"{move.latency_ms / 1000:g} s"
 
 
 def _rebalance_json(solution: Rebalance, tail_loss: int) -> dict[str, Any]:

@@ -11,6 +11,7 @@ is set only for a Bitcoin-family chain, and names it. `index` selects one of an 
 accounts.
 """
 
+from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -35,7 +36,7 @@ from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
 from keeper.cli.common.passwords import ask_password
-from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
+from keeper.cli.common.trader import NetworkOptions, with_network
 from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.crypto.encrypted_file import write_new
 from keeper.common.errors import ConfigError, FlowkeeperError
@@ -96,13 +97,11 @@ def _new_exit_key(path: Path) -> bytes:
 
 
 @app.command()
+@with_network
 def register(
+    where: NetworkOptions,
     public: Annotated[str, typer.Argument(help="The public exit key, 64 hex digits.")],
     wallet: WalletKey,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     index: Index = 0,
     as_json: JsonFlag = False,
 ) -> None:
@@ -118,8 +117,10 @@ def register(
             where="PUBLIC",
             remedy="`keeper trade bitcoin key` shows one",
         )
-    connection = connect(network, home, rpc, wallet, api)
-    if loaded := _account_state(home, connection, index, "whether the account has an exit key"):
+    connection = where.connect(wallet)
+    if loaded := _account_state(
+        where.home, connection, index, "whether the account has an exit key"
+    ):
         registered = _exit_key(*loaded)
         if registered is not None and registered != raw:
             raise ConfigError(
@@ -176,20 +177,18 @@ def _store_descriptor(path: Path, descriptor: str) -> None:
 
 
 @app.command()
+@with_network
 def ask(
+    where: NetworkOptions,
     amount: Annotated[str, typer.Argument(help="Coins, like 0.5.")],
     to: Annotated[str, typer.Argument(help="The receiving address (P2WPKH).")],
     wallet: WalletKey,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     index: Index = 0,
     chain: UtxoChain = 0,
     as_json: JsonFlag = False,
 ) -> None:
     """Request a withdrawal from the keepers. A later request replaces this one."""
-    connection = connect(network, home, rpc, wallet, api)
+    connection = where.connect(wallet)
     spec = _utxo_chain(connection.spec, chain)
     rules = NETWORKS[spec.ledger]
     locking = parse_address(rules, to)
@@ -207,7 +206,7 @@ def ask(
             f"{amount} is too small to cover its transaction fee", where="AMOUNT", remedy=remedy
         )
     token = spec.tokens[0].address
-    if loaded := _account_state(home, connection, index, "the account's balance"):
+    if loaded := _account_state(where.home, connection, index, "the account's balance"):
         state, account = loaded
         # `tables` are each chain's latest contract events in the agreed state.
         available = balance(spec, state.tables[spec.id], account, token)
@@ -265,8 +264,7 @@ def exit_(
 async def _exit(
     exit_path: ExitPath, secret: bytes, to: bytes, daemon: str, rate: int, dry: bool
 ) -> dict[str, Any]:
-    rpc = HttpRpc(daemon)
-    try:
+    async with aclosing(HttpRpc(daemon)) as rpc:
         descriptors = [{"desc": f"raw({exit_path.locking.hex()})"}]
         scan = await rpc.call("scantxoutset", ["start", descriptors])
         coins = [
@@ -293,8 +291,6 @@ async def _exit(
             "units": transaction.outputs[0].value,
             "raw": transaction.encode().hex(),
         }
-    finally:
-        await rpc.aclose()
 
 
 async def _broadcast(rpc: HttpRpc, raw: bytes, newest: int) -> None:

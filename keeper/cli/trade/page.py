@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from keeper.cli.common.loop import run_async
+from keeper.cli.common.options import was_given
 from keeper.cli.common.output import Home, Index
 from keeper.cli.common.trader import (
     Api,
@@ -23,11 +24,6 @@ from keeper.devnet import control
 from keeper.trader.page.server import TraderPage
 
 app = typer.Typer()
-
-
-def _was_given(context: typer.Context, name: str) -> bool:
-    """Return whether the command line has an option. A devnet ignores the environment's key."""
-    return getattr(context.get_parameter_source(name), "name", "") == "COMMANDLINE"
 
 
 @app.command()
@@ -55,10 +51,11 @@ def page(
     if devnet is None:
         network = named_network(context, network)
     else:
-        if _was_given(context, "network"):
+        if was_given(context, "network"):
             raise ConfigError("give either --devnet or --network")
         network = control.read(devnet.expanduser()).folder
-        if not (browser or address or _was_given(context, "key")):
+        # A devnet ignores the environment's key.
+        if not (browser or address or was_given(context, "key")):
             create_test_key(key := network / "trader.key")
     if not (key or browser or address):
         raise ConfigError(

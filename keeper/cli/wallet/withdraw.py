@@ -152,10 +152,11 @@ def _print_obstacles(
     """Name the unread chains, and the guard's funds that are still in a bridge."""
     for chain, error in unread.items():
         console(err=True).print(unread_text(chain, error), markup=False, soft_wrap=True)
-    gas_note = " That gas is not withdrawn now; repeat this command afterwards." * keeps_gas
+    gas_note = " That gas is not withdrawn now; repeat this command afterwards."
     for holding in holdings:
         if holding.incoming:
-            console(err=True).print(holding.incoming_text + gas_note, markup=False)
+            text = holding.incoming_text + (gas_note if keeps_gas else "")
+            console(err=True).print(text, markup=False)
 
 
 def _confirm(rows: Sequence[dict[str, Any]], recipient: bytes) -> None:

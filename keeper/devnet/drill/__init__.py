@@ -1,4 +1,4 @@
-"""Drills: liquidate every account once on local forks of real chains.
+"""A drill (`keeper policy drill`) tests a policy by liquidating every account on local forks.
 
 Nothing is sent to the original chains.
 """

@@ -7,8 +7,6 @@ Nothing is sent to the original chain. An account counts as liquidated when its 
 succeeded and its health rose or its debt is gone. An account that the policy skips is offered again
 at the next lower price, until the policy acts or the last step is reached. The fork's clock stands
 still, so no interest accrues and no deadline passes, however slow the machine is.
-
-A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork.
 """
 
 from collections.abc import Mapping, Sequence
@@ -294,7 +292,7 @@ async def drill(
                     "the pool has no borrower with debt",
                     where=f"pool 0x{target.market.pool.hex()}",
                     remedy="check --pool and --from-block",
-                )  # fmt: skip
+                )
             lines = await _lower_price_and_liquidate(
                 forked, spec, users, anvil.key(KEEPER_ACCOUNT), progress
             )

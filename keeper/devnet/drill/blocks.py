@@ -3,8 +3,6 @@
 Gas prices follow from the earlier blocks, and gas usage from the order within a block. Requests
 (requests to send one transaction) therefore get their nonces one after another, and a block is
 mined only when all of its transactions are pending.
-
-A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork.
 """
 
 from collections.abc import Sequence

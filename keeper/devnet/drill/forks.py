@@ -3,7 +3,6 @@
     chain ──fork──▶ anvil ─▶ feeds return the prices we set, the committee accepts every seal
                           ─▶ a keeper with gas and a bond
 
-A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork.
 The real committee cannot sign for a drill, so the fork replaces its contract with one that accepts
 everything. All other contracts are unchanged. Nothing is sent to the original chains.
 

@@ -1,11 +1,10 @@
-"""A drill's report: one line per account, and whether all were liquidated.
-
-A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork.
-"""
+"""A drill's report: one line per account, and whether all were liquidated."""
 
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import Any
+
+from keeper.common.units import PPM
 
 Progress = Callable[[str, int], None]
 
@@ -14,7 +13,7 @@ def silent(_label: str, _done: int) -> None:
     """Ignore progress."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class AccountRow:
     """One account of the report.
 
@@ -29,14 +28,14 @@ class AccountRow:
     """
 
     account: str
-    liquidated: bool
-    price_ppm: int
-    closes: int
-    predicted: int
-    realised: int
-    health_before_ppm: int
-    health_after_ppm: int
-    why: str
+    liquidated: bool = False
+    price_ppm: int = PPM
+    closes: int = 0
+    predicted: int = 0
+    realised: int = 0
+    health_before_ppm: int = 0
+    health_after_ppm: int = 0
+    why: str = "never fell below its requirement"
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,11 +102,9 @@ class StandInOkx(StandInAccount):
             case "trade/order":
                 deadline_ms = float(request.headers.get("exptime", "inf"))
                 require(self.clock() * 1000 <= deadline_ms, "deadline")
-                listing, limit, spot = (
-                    self.listings[coin],
-                    Decimal(fields["px"]),
-                    _unit(instrument) == 1,
-                )
+                listing = self.listings[coin]
+                limit = Decimal(fields["px"])
+                spot = _unit(instrument) == 1
                 require(spot or bool(side) or fields["reduceOnly"], "reduce only")
                 if fields.get("pxAmendType") == "1":
                     width = listing.mark * self.band - listing.tick

@@ -167,10 +167,8 @@ class ExchangeLedger:
         """Fill a signed size, and list it with `fields`. Isolated margin is released pro rata."""
         self._record_fill(user, coin, size, price, **fields)
         trader = self.traders[user]
-        pool, position = (
-            self.pool(trader, dex_of(coin)),
-            trader.positions.setdefault(coin, OpenPosition(ZERO, price)),
-        )
+        pool = self.pool(trader, dex_of(coin))
+        position = trader.positions.setdefault(coin, OpenPosition(ZERO, price))
         trader.cash[pool] -= abs(size) * price * FEE
         trader.volume += abs(size) * price
         if position.size * size < 0:
@@ -178,10 +176,8 @@ class ExchangeLedger:
             trader.cash[pool] += closed * (price - position.entry)
             if position.margin is not None:
                 released = position.margin * closed / position.size
-                trader.cash[pool], position.margin = (
-                    trader.cash[pool] + released,
-                    position.margin - released,
-                )
+                trader.cash[pool] = trader.cash[pool] + released
+                position.margin = position.margin - released
             position.size, size = position.size - closed, size + closed
         if size:
             position.entry = (position.entry * position.size + price * size) / (
@@ -242,10 +238,8 @@ class ExchangeLedger:
             equity, required = self._margin(trader, coin)
             if equity >= required:
                 continue
-            isolated, pool = (
-                trader.positions[coin].margin is not None,
-                self.pool(trader, dex_of(coin)),
-            )
+            isolated = trader.positions[coin].margin is not None
+            pool = self.pool(trader, dex_of(coin))
             for name in [coin] if isolated else list(self._cross_positions(trader, pool)):
                 facts = {"liquidatedUser": user, "method": "backstop"}
                 size, mark = -trader.positions.pop(name).size, self.markets[name].mark

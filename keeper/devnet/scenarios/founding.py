@@ -24,16 +24,16 @@ import trio
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.chains import free_port
-from keeper.devnet.cluster import Cluster
+from keeper.devnet.cluster import Cluster, write_key
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.gas_faucet import give_gas
-from keeper.devnet.launch import TICK_MS
+from keeper.devnet.launch import TICK_MS, Announce
 from keeper.devnet.nodes.clients import ChainClient
 from keeper.devnet.operators import Machine, Operator
 from keeper.devnet.rehearsal import Rehearsal, run_chains
+from keeper.devnet.results import verdict
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
-    Announce,
     KeeperStatuses,
     Options,
     all_sealed,
@@ -178,8 +178,7 @@ async def prepared(
             variables = chains.variables | {"HOST": machine.address, "BOND": str(BOND)}
             if at <= MEMBERS:
                 key = os.urandom(32)
-                (home.parent / "operator.key").touch(0o600)
-                (home.parent / "operator.key").write_text(key.hex())
+                write_key(home.parent / "operator.key", key)
                 listed.append("0x" + address_of(key).hex())
             else:
                 variables["MEMBERS"] = ",".join(listed[:MEMBERS])
@@ -247,8 +246,7 @@ async def run(
         "every member was paid": report["members_paid"] == MEMBERS,
         "the fifth keeper replaced the member that left": report["replaced"],
     }
-    failed = [assertion for assertion, holds in checks.items() if not holds]
-    return {"ok": not failed, "failed": failed, **report}
+    return verdict(checks) | report
 
 
 async def _executed_awards(operator: Operator) -> int:

@@ -12,7 +12,8 @@ from keeper.contracts.triggers import Side, Trigger
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds
-from keeper.devnet.scenarios.liquidation import MARKET, Announce, until
+from keeper.devnet.launch import Announce
+from keeper.devnet.scenarios.liquidation import MARKET, until
 from keeper.devnet.traders import GAS, USD, Trader, venue_chain
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.transactions.calls import BatchCall

@@ -9,8 +9,9 @@ import trio
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
+from keeper.devnet.launch import Announce
 from keeper.devnet.results import read_events
-from keeper.devnet.scenarios.liquidation import Announce, KeeperStatuses, until, wait_until_idle
+from keeper.devnet.scenarios.liquidation import KeeperStatuses, until, wait_until_idle
 from keeper.web.client import get_json
 from p2p.consensus.quorum import quorum
 

@@ -30,6 +30,7 @@ from keeper.devnet.results import (
     executions,
     mean_gas,
     percentiles,
+    verdict,
 )
 from keeper.devnet.services.book_server import books_section
 from keeper.devnet.sizing import usual_age_s
@@ -103,7 +104,6 @@ def make_report(
     by_task = executions(venue)
     executed = {logs[0].topics[2] for logs in by_task.values()}  # the liquidated accounts
     report: dict[str, Any] = {
-        "ok": False,
         "chains": len(facts),
         "keepers": len(stores),
         "views_final": len(best.views),
@@ -130,13 +130,6 @@ def make_report(
     }
     takes_quotes = cluster.spec.contracts_on(venue.spec.id).quotes_orders
     is_quoting = takes_quotes and bool(books_section(cluster.folder))
-    report["failed"] = _failed(report, record, is_quoting=is_quoting)
-    report["ok"] = not report["failed"]
-    return report
-
-
-def _failed(report: Mapping[str, Any], record: RunRecord, *, is_quoting: bool) -> list[str]:
-    """Return the assertions that do not hold."""
     checks = {
         "no healthy account was liquidated": report["healthy_touched"] == 0,
         "no liquidation was executed twice": report["double_executions"] == 0,
@@ -155,7 +148,7 @@ def _failed(report: Mapping[str, Any], record: RunRecord, *, is_quoting: bool) -
         checks["the shock made an account liquidatable"] = report["liquidatable"] > 0
     else:
         checks["nothing was liquidated"] = report["tasks_executed"] == 0
-    return [name for name, holds in checks.items() if not holds]
+    return verdict(checks) | report
 
 
 def _with_seal(facts: ChainFacts) -> set[str]:
@@ -176,8 +169,7 @@ def _claims_paid(
         return 0
     # The ledger records how much of each account's realised result has been paid.
     ledger = decode_ledger(store.state.rules["transfer"])
-    tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
-    ledger = ledger.advance(tables, {})
+    ledger = ledger.advance({chain: one.table for chain, one in facts.items()}, {})
     minimum = cluster.parameters.clearing.transfer_minimum
     open_: set[bytes] = set()
     for chain_facts in facts.values():
@@ -300,10 +292,7 @@ def extra_transactions(venue: ChainFacts) -> list[str]:
     causes = [f"{log.transaction}: voided the award of an account that recovered" for log in voided]
     for transaction, block, data in venue.reverted:
         cause = UNEXPLAINED
-        for ended, logs in (
-            ("voided", voided),
-            ("executed", executed),
-        ):
+        for ended, logs in (("voided", voided), ("executed", executed)):
             for log in logs:
                 if log.topics[1] in data:
                     order = "had been" if log.block <= block else "was later"

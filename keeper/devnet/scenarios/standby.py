@@ -33,11 +33,12 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.faucet_amounts import FAUCET_TOKENS
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.operators import Operator
 from keeper.devnet.protocols.lending import MARKET
 from keeper.devnet.protocols.loans import Lending
-from keeper.devnet.results import ChainLog, read_events
-from keeper.devnet.scenarios.liquidation import Announce, all_sealed, until
+from keeper.devnet.results import ChainLog, read_events, verdict
+from keeper.devnet.scenarios.liquidation import all_sealed, until
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec
 from keeper.transactions.request import SenderRole
@@ -289,8 +290,7 @@ class StandbyScenario:
             ),
             "conserved": report["conserved"],
         }
-        failed = [assertion for assertion, holds in checks.items() if not holds]
-        return {"ok": not failed, "failed": failed, **report}
+        return verdict(checks) | report
 
 
 async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
@@ -319,8 +319,7 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
             await gather([partial(scenario.wait_until_repaid, name) for name in (FIRST, SECOND)])
             await scenario.rescue_without_committee()
         finally:
-            with trio.CancelScope(shield=True):
-                await scenario.outsider.stop()
+            await scenario.outsider.stop()
     liquidated = {name: await scenario.liquidated(name) for name in LOANS}
     announce("15 days pass, and the owners take their locks back without the committee")
     await scenario.shell.run("keeper devnet advance --by 15d --dir .")

@@ -23,7 +23,14 @@ from keeper.contracts.triggers import Side, Trigger, ordering_side, set_call
 from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.results import EXECUTED_TOPIC, ChainFacts, read_chain, read_chains, read_store
+from keeper.devnet.results import (
+    EXECUTED_TOPIC,
+    ChainFacts,
+    read_chain,
+    read_chains,
+    read_store,
+    verdict,
+)
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.scenarios.trader_accounts import MARKET, TrueAccounts
@@ -191,10 +198,8 @@ class _Crash:
         ]
 
     async def _answer(self, traders: Sequence[Trader], *, closes: bool) -> None:
-        actions, accounts = (
-            TraderActions(self._cluster, traders),
-            {trader.account for trader in traders},
-        )
+        actions = TraderActions(self._cluster, traders)
+        accounts = {trader.account for trader in traders}
         await (actions.close(traders) if closes else actions.deposit())
         await self._follow()
         self._answered |= accounts
@@ -219,10 +224,8 @@ class _Crash:
     async def report(self) -> dict[str, Any]:
         """Return the figures, which come from the chains and the keepers' archives."""
         cluster, accounts = self._cluster, self._accounts
-        facts, stores = (
-            await read_chains(cluster),
-            [await read_store(keeper) for keeper in cluster.keepers],
-        )
+        facts = await read_chains(cluster)
+        stores = [await read_store(keeper) for keeper in cluster.keepers]
         store, venue = max(stores, key=lambda store: len(store.views)), facts[self._venue.id]
         awards = [
             (fields_of(decision, AwardFields).account, archived.final_ms // 1000)
@@ -262,8 +265,7 @@ class _Crash:
             "no bad debt is left": report["bad_debt_usd"] == 0,
             "funds add up on all chains": report["conserved"],
         }
-        failed = [name for name, holds in checks.items() if not holds]
-        return {"ok": not failed, **report, "failed": failed}
+        return verdict(checks) | report
 
     def _stops(self, venue: ChainFacts) -> tuple[set[bytes], set[bytes]]:
         """Return the accounts whose stop the feed has reached, and those at which it has traded."""

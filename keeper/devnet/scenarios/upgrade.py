@@ -14,6 +14,7 @@ A claim pays a liquidated account's loss out of that collateral.
 """
 
 import json
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -21,17 +22,17 @@ from typing import Any
 
 import trio
 
-from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances, queued_leaves
-from keeper.devnet.batch_sender import BatchSender, broadcast
-from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
+from keeper.devnet.batch_sender import BatchSender, block_time, broadcast
+from keeper.devnet.cluster import Cluster, KeeperProcess, command, write_key
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.in_flight import InFlight
-from keeper.devnet.scenarios.liquidation import MARKET, Announce, Options, until
+from keeper.devnet.scenarios.liquidation import MARKET, Options, until
 from keeper.devnet.scenarios.release_change import change_release
 from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
@@ -208,8 +209,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     voters = cluster.keepers[: quorum(len(cluster.keepers))]
     announce(f"new vaults are deployed; {len(voters)} members vote for them")
     key = cluster.folder / "deployer.key"
-    key.write_text(cluster.hub.key(DEPLOYER).hex() + "\n")
-    key.chmod(0o600)
+    write_key(key, cluster.hub.key(DEPLOYER))
     chain_option = ("--chain", str(hub.id))
     answer = await _keeper(voters[0], "vault", "new", *chain_option, "--key", str(key))
     new_vaults = {hub.id: bytes.fromhex(answer["vault"][2:])}
@@ -235,11 +235,6 @@ async def _guard(
 ) -> None:
     """Put a new vault under the chain's breaker, by the members' votes or by an older governor."""
     wallet, breaker = cluster.wallets[spec.id], spec.contract("Breaker")
-
-    async def now_s() -> int:
-        block = await wallet.rpc.call("eth_getBlockByNumber", ["latest", False])
-        return int(block["timestamp"], 16)
-
     change = await view(wallet.rpc, "Breaker", breaker, "guard_change", vault, True)
     vote = transaction("Breaker", breaker, "announce", change, gas=500_000)
     if cluster.spec.contracts_on(spec.id).pauses_expire:
@@ -247,10 +242,10 @@ async def _guard(
             await BatchSender(wallet.rpc, spec.id, keys.operator).send(vote)
     else:
         await wallet.send(vote)
-    ready_s = await now_s() + cluster.parameters.breakers.step_delay_s
+    ready_s = await block_time(wallet.rpc) + cluster.parameters.breakers.step_delay_s
 
     async def is_ready() -> bool:
-        return await now_s() >= ready_s
+        return await block_time(wallet.rpc) >= ready_s
 
     await until("the end of the breaker's delay", is_ready, 30)
     await wallet.send(transaction("Breaker", breaker, "set_guard", vault, True))
@@ -275,12 +270,7 @@ async def _migrate_other_chain(
 
 async def _keeper(keeper: KeeperProcess, *arguments: str) -> dict[str, Any]:
     """Run a command of `keeper network` in a keeper's home and return its JSON output."""
-    command = [*keeper_command(), "network", *arguments, "--home", str(keeper.home), "--json"]
-    result = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    if result.returncode:
-        raise LocalError(f"{' '.join(arguments)}: {result.stderr.decode().strip()}")
-    value: dict[str, Any] = json.loads(result.stdout)
-    return value
+    return dict(json.loads(await command(keeper.home, "network", *arguments, "--json")))
 
 
 async def _vault_balances(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> dict[ChainId, int]:
@@ -330,7 +320,7 @@ async def _read_holdings(
     cluster: Cluster, generations: Sequence[Mapping[ChainId, bytes]], traders: Sequence[Trader]
 ) -> OnchainHoldings:
     """Read every account's holdings in the vaults, their queues and the owners' wallets."""
-    holdings: dict[Place, int] = {}
+    holdings = Counter[Place]()
     vault_balances: dict[tuple[ChainId, bytes], int] = {}
     # A generation here is one vault per chain: the old ones or the new ones.
     for vaults in generations:
@@ -340,14 +330,13 @@ async def _read_holdings(
         with_vaults = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
         for chain, facts in (await read_chains(with_vaults)).items():
             for account, token, amount in balances(facts.spec, facts.table):
-                holdings[chain, account, token] = holdings.get((chain, account, token), 0) + amount
+                holdings[chain, account, token] += amount
             for account, token, amount in queued_leaves(facts.table, facts.spec.vault).values():
-                holdings[chain, account, token] = holdings.get((chain, account, token), 0) + amount
+                holdings[chain, account, token] += amount
     for spec in cluster.contracts:
         token = spec.tokens[0].address
         rpc, owners = cluster.chains[spec.id].rpc, [trader.owner for trader in traders]
         amounts = await bulk_view(rpc, "DevToken", token, "balanceOf", owners)
         for trader, amount in zip(traders, amounts, strict=True):
-            place = (spec.id, trader.account, token)
-            holdings[place] = holdings.get(place, 0) + amount
+            holdings[spec.id, trader.account, token] += amount
     return OnchainHoldings(holdings, vault_balances)

@@ -30,9 +30,10 @@ from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.faucet_amounts import FAUCET_TOKENS
 from keeper.devnet.feeds import publishing_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
-from keeper.devnet.scenarios.liquidation import MARKET, Announce, all_sealed, until
+from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.scenarios.report import conserved
 from keeper.settings import config
 from keeper.snapshot.competition.order_state import AwardOutcome

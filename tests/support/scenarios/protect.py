@@ -18,10 +18,11 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC
 from keeper.common.hashing import type_hash
-from keeper.devnet.cluster import KeeperProcess, scaled_timeout
+from keeper.devnet.cluster import KeeperProcess, command, scaled_timeout
 from keeper.devnet.contract_harness import Contract, automining
+from keeper.devnet.launch import Announce
 from keeper.devnet.scenarios.standalone.events import REPAY_TOPIC, GuardEvents, Log, logs_of
-from keeper.devnet.scenarios.standalone.guard import Announce, unwind_helper
+from keeper.devnet.scenarios.standalone.guard import unwind_helper
 from keeper.devnet.scenarios.standalone.lending_chains import (
     DEBT,
     ETHER,
@@ -30,7 +31,6 @@ from keeper.devnet.scenarios.standalone.lending_chains import (
     USD,
     GuardStage,
     bridge_sections,
-    command,
     create_keeper,
     linked_stages,
     liquidate,

@@ -4,6 +4,7 @@ A view is certified when the committee has agreed on it. The archive is a keeper
 views. A `SealedFact` is a leaf with its Merkle proof and seal.
 """
 
+from contextlib import closing
 from itertools import starmap
 from pathlib import Path
 from typing import Annotated, Any
@@ -51,12 +52,9 @@ def show(
         raise ConfigError(
             "this home has no archive yet", where=str(settings.store_file), remedy="keeper run"
         )
-    store = Store(settings.store_file, read_only=True)
-    try:
+    with closing(Store(settings.store_file, read_only=True)) as store:
         archive = Archive(store)
         archived = archive.newest_sealed() if view is None else archive.get(view)
-    finally:
-        store.close()
     if archived is None:
         raise ConfigError(
             "there is no such view here", where=str(settings.store_file), remedy="try another view"

@@ -229,8 +229,9 @@ def fill(
     print_value("Order", value, as_json=as_json)
 
 
+@with_client(index=0, timeout="1h", check=True)
 def withdraw(
-    context: typer.Context,
+    client: Client,
     chain: VaultChain,
     amount: Annotated[str, typer.Argument(help="Whole tokens, such as 1000 or 0.5, or all.")] = "",
     token: TokenName = USDC,
@@ -239,15 +240,6 @@ def withdraw(
         str, typer.Option(metavar="TOKEN", help="Cancel the unpaid withdrawal of this token.")
     ] = "",
     wait: Annotated[bool, typer.Option(help="Wait until the vault has paid.")] = True,
-    network: Network = None,
-    key: KeyFile = None,
-    browser: Browser = "",
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    index: Index = 0,
-    timeout: Timeout = "1h",
-    check: Check = True,
     as_json: JsonFlag = False,
 ) -> None:
     """Withdraw tokens from one chain's vault. `keeper trade intent withdraw` uses all chains.
@@ -256,10 +248,6 @@ def withdraw(
     """
     if bool(amount) == bool(cancel):
         raise ConfigError("give either an amount or --cancel TOKEN")
-    client = open_client(
-        named_network(context, network), home, rpc, key, browser,
-        api=api, index=index, timeout=timeout, check=check,
-    )  # fmt: skip
     if cancel:
         value = {"transaction": client.cancel_withdrawal(cancel, chain=chain), "state": "cancelled"}
         print_value("Withdrawal", value, as_json=as_json)

@@ -37,7 +37,11 @@ from keeper.cli.common.output import (
     print_sent,
     print_table,
 )
-from keeper.cli.common.trader import Api, Key, NetworkFile, Rpc, connect, network_of
+from keeper.cli.common.trader import (
+    Key,
+    NetworkOptions,
+    with_network,
+)
 from keeper.cli.trade.flow import check, plan, reduce
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.storage.files import read_json
@@ -95,13 +99,11 @@ def _epoch(connection: Connection) -> int:
 
 
 @app.command()
+@with_network
 def draft(
+    where: NetworkOptions,
     legs: Annotated[list[Path], typer.Argument(help="JSON lists of legs; all become one flow.")],
     out: Annotated[Path, typer.Option(help="Where to write the flow.")],
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     within_s: Annotated[
         int,
         duration_option(
@@ -116,7 +118,7 @@ def draft(
     as_json: JsonFlag = False,
 ) -> None:
     """Add deadlines to legs, and write the flow file that every payer opens."""
-    connection = connect(network, home, rpc, None, api)
+    connection = where.connect()
     spec = connection.spec
     flow_legs = [leg for path in legs for leg in read_legs(spec, read_json(path), str(path))]
     now = max(
@@ -130,18 +132,16 @@ def draft(
 
 
 @app.command("open")
+@with_network
 def open_flow(
+    where: NetworkOptions,
     file: File,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     key: Annotated[Path | None, typer.Option(help="Act for this payer: its key file.")] = None,
     force: Force = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Show a flow and its id; with a key, place the payer's deposits, or lock if it has none."""
-    connection = connect(network, home, rpc, key, api)
+    connection = where.connect(key)
     flow = check.read_with_warnings(connection.spec, file)
     function = "pledge" if flow.terms.arm_by else "prepare"
     sent = [] if key is None else pledge_or_lock(connection, flow, function, force=force)
@@ -149,18 +149,12 @@ def open_flow(
 
 
 @app.command()
+@with_network
 def lock(
-    file: File,
-    key: Key,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    force: Force = False,
-    as_json: JsonFlag = False,
+    where: NetworkOptions, file: File, key: Key, force: Force = False, as_json: JsonFlag = False
 ) -> None:
     """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
-    connection = connect(network, home, rpc, key, api)
+    connection = where.connect(key)
     flow = check.read_with_warnings(connection.spec, file)
     for index, leg in enumerate(flow.legs):
         if flow.terms.arm_by and stage_of(connection, flow, index) < STAGE_PLEDGED:
@@ -317,19 +311,12 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 
 @app.command()
-def pay(
-    name: Name,
-    key: Key,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_network
+def pay(where: NetworkOptions, name: Name, key: Key, as_json: JsonFlag = False) -> None:
     """Pay out a flow's settled legs and forfeited deposits to their recipients."""
-    connection = connect(network, home, rpc, key, api)
-    if network_of(network, home) is None:
-        state = load_state(home)
+    connection = where.connect(key)
+    if where.file is None:
+        state = load_state(where.home)
         tables, flow = state.tables, _find(state, name)["flow"]
     else:
         chains = [chain for chain in connection.chains if chain.contract("Escrow")]
@@ -357,21 +344,14 @@ def pay(
 
 
 @app.command()
-def escape(
-    file: File,
-    key: Key,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
+@with_network
+def escape(where: NetworkOptions, file: File, key: Key, as_json: JsonFlag = False) -> None:
     """Reclaim a payer's legs after days without an outcome, if the quorum is permanently lost.
 
     The escrow refuses this earlier, or if it has an outcome. It gives up atomicity: a later outcome
     no longer applies to these legs.
     """
-    connection = connect(network, home, rpc, key, api)
+    connection = where.connect(key)
     flow = read_flow(connection.spec, read_json(file), str(file))
     payer, sent = connection.owner, list[str]()
     for leg in flow.legs:

@@ -17,19 +17,25 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from keeper.cli.common.options import chain_option
-from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_sent, print_table
+from keeper.cli.common.options import chain_option, was_given
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    print_json,
+    print_sent,
+    print_table,
+    print_value,
+)
 from keeper.cli.common.trader import (
     Api,
     Key,
     KeyFile,
     Network,
-    NetworkFile,
+    NetworkOptions,
     Rpc,
-    connect,
     named_network,
-    network_of,
     open_client,
+    with_network,
 )
 from keeper.cli.trade.intent import gasless, outcomes
 from keeper.cli.trade.intent.outcomes import print_order
@@ -58,26 +64,21 @@ from keeper.venues.chain_names import chain_id
 
 app = typer.Typer(no_args_is_help=True, help="State an outcome across chains, and track it.")
 
-for command in (
-    outcomes.deliver,
-    outcomes.withdraw,
-    outcomes.hold,
-    outcomes.protect,
-    outcomes.resume,
-):
-    app.command()(command)
+app.command()(outcomes.deliver)
+app.command()(outcomes.withdraw)
+app.command()(outcomes.hold)
+app.command()(outcomes.protect)
+app.command()(outcomes.resume)
 app.command("sign")(gasless.sign)
 app.command("open-for")(gasless.open_for)
 
 
 @app.command("open")
+@with_network
 def open_order(
+    where: NetworkOptions,
     order: Annotated[Path, typer.Argument(help="JSON object of the order.")],
     key: Key,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     dry: Annotated[bool, typer.Option(help="Only show what would be opened.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
@@ -86,8 +87,8 @@ def open_order(
     The fields are origin, input_token, input_amount, destination, output_token, output_amount,
     recipient, and optionally fill_within_s or health_ppm. Amounts are in a token's smallest unit.
     """
-    if (network_file := network_of(network, home)) is not None:
-        client = open_client(network_file, home, rpc, key, api=api)
+    if where.file is not None:
+        client = where.client(key, timeout="1h")
         row = read_object(order)
         origin, parsed_order = read_order(client.connection.spec, row, str(order), chain_id)
         # `health_ppm` sets the deadline: before the receiving account may fall below that health.
@@ -102,7 +103,7 @@ def open_order(
         _warn_of_low_fee(client.connection.spec, origin, parsed_order, planner)
         outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
         return
-    connection, row = connect(None, home, rpc, key, api), read_object(order)
+    connection, row = where.connect(key), read_object(order)
     spec, user = connection.spec, connection.owner
     origin, parsed_order = read_order(spec, row, str(order), chain_id)
     check_order_payment(connection, parsed_order)
@@ -115,7 +116,7 @@ def open_order(
     unconfirmed = _unconfirmed_order(connection, settler, parsed_order, now)
     if unconfirmed and not connection.resumes(origin.id, [open_call(settler, unconfirmed)]):
         unconfirmed = None
-    onchain_order = unconfirmed or order_with_deadline(home, row, parsed_order, now)
+    onchain_order = unconfirmed or order_with_deadline(where.home, row, parsed_order, now)
     resolved = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=onchain_order)
     if unconfirmed and nonce:  # an order that is already open used the previous nonce
         previous = resolve(
@@ -196,7 +197,9 @@ def _state(
 
 
 @app.command()
+@with_network
 def escape(
+    where: NetworkOptions,
     name: Annotated[
         str,
         typer.Argument(
@@ -204,37 +207,30 @@ def escape(
         ),
     ],
     key: Key,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Refund an order's input without keepers. Its contract allows that days after the deadline."""
-    network = network_of(network, home)
-    client = open_client(network, home, rpc, key, api=api, timeout="0")
-    if network is None and 0 < len(_prefix(name)) < 64:
+    client = where.client(key)
+    if where.file is None and 0 < len(_prefix(name)) < 64:
         with suppress(FlowkeeperError):  # a home's state saves the search of the logs
-            ids = [row["order"].hex() for row in orders_of(load_state(home))]
+            ids = [row["order"].hex() for row in orders_of(load_state(where.home))]
             matching = [order for order in ids if order.startswith(_prefix(name))]
             name = matching[0] if len(matching) == 1 else name
     _print_transactions(client.escape(name), as_json)
 
 
 @app.command()
+@with_network
 def collect(
+    where: NetworkOptions,
     who: Annotated[str, typer.Argument(help="The address that is owed tokens.")],
     chain: Annotated[int, chain_option("The chain of the order's input.")],
     token: Annotated[str, typer.Option(help="Its symbol or address.")],
     key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Collect a payout that failed when an order closed. Without a key, show the amount."""
-    connection = connect(network, home, rpc, key, api)
+    connection = where.connect(key)
     try:
         spec = connection.spec.chain(ChainId(chain))
         owner, asset, settler = read_address(who), read_token(spec, token), settler_of(spec)
@@ -242,10 +238,7 @@ def collect(
         raise ConfigError(f"cannot collect: {error}", where="WHO, --chain or --token") from error
     (owed,) = connection.read(spec.id, settler, "Intents", "owed", owner, asset)
     if key is None:
-        if as_json:
-            print_json({"owed": owed})
-            return
-        print_rows("Owed", [("amount", owed)])
+        print_value("Owed", {"owed" if as_json else "amount": owed}, as_json=as_json)
         return
     if not owed:
         raise ConfigError("nothing is owed", where=f"chain {chain}")
@@ -279,8 +272,7 @@ def status(
 ) -> None:
     """Show your intents. With a home and no owner, show every order of the certified state."""
     network = named_network(context, network)
-    source = context.get_parameter_source("key")
-    if network is not None or owner or (source is not None and source.name == "COMMANDLINE"):
+    if network is not None or owner or was_given(context, "key"):
         client = open_client(network, home, rpc, key, address=owner, api=api)
         if name:
             outcomes.print_intent(client.status(name), as_json)

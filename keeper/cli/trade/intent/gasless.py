@@ -15,8 +15,12 @@ import typer
 
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import duration_option
-from keeper.cli.common.output import Home, JsonFlag
-from keeper.cli.common.trader import Api, Key, NetworkFile, Rpc, connect
+from keeper.cli.common.output import JsonFlag
+from keeper.cli.common.trader import (
+    Key,
+    NetworkOptions,
+    with_network,
+)
 from keeper.cli.trade.intent.outcomes import print_order
 from keeper.common.crypto.ecdsa import sign as sign_digest
 from keeper.common.crypto.ecdsa import signer_of
@@ -39,14 +43,12 @@ _INTEGER_FIELDS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
 _BYTES_FIELDS = ("origin_settler", "user", "order_data", "order_data_type")
 
 
+@with_network
 def sign(
+    where: NetworkOptions,
     order: Annotated[Path, typer.Argument(help="JSON object of the order.")],
     key: Key,
     out: Annotated[Path, typer.Option(help="Where to write the signed order.")],
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     open_within_s: Annotated[
         int, duration_option("Time in which it may be opened.", "--open-within", minimum=1)
     ] = 600,
@@ -56,12 +58,12 @@ def sign(
 
     The settler takes the input when the order is opened, so the user must have approved the token.
     """
-    connection, row = connect(network, home, rpc, None, api), read_object(order)
+    connection, row = where.connect(), read_object(order)
     spec, secret = connection.spec, read_secret(key)
     origin, parsed_order = read_order(spec, row, str(order), chain_id)
     check_order_payment(connection, parsed_order)
     now = connection.head(origin.id).timestamp
-    inner = order_with_deadline(home, row, parsed_order, now)
+    inner = order_with_deadline(where.home, row, parsed_order, now)
     signed = GaslessOrder(
         origin_settler=settler_of(origin),
         user=address_of(secret),
@@ -71,10 +73,8 @@ def sign(
         fill_deadline=inner.fill_deadline,
         order_data=inner.order_data,
     )
-    out.write_text(
-        json.dumps(signed_order_to_json(signed, sign_digest(secret, signed.digest())), indent=2)
-        + "\n"
-    )
+    value = signed_order_to_json(signed, sign_digest(secret, signed.digest()))
+    out.write_text(json.dumps(value, indent=2) + "\n")
     print_order(_resolved(spec, signed), [], as_json)
 
 
@@ -110,17 +110,15 @@ def parse_signed_order(row: dict[str, Any], where: str) -> tuple[GaslessOrder, b
     return order, signature
 
 
+@with_network
 def open_for(
+    where: NetworkOptions,
     file: Annotated[Path, typer.Argument(help="The output of keeper trade intent sign.")],
     key: Key,
-    network: NetworkFile = None,
-    rpc: Rpc = None,
-    api: Api = None,
-    home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Open an order that its user has signed."""
-    connection = connect(network, home, rpc, key, api)
+    connection = where.connect(key)
     spec = connection.spec
     order, signature = parse_signed_order(read_object(file), str(file))
     origin = next((chain for chain in spec.chains if chain.id == order.origin_chain), None)

@@ -11,7 +11,7 @@ import msgspec
 import typer
 
 from keeper.cli.common.options import AMOUNT, CHAIN, DURATION, HEALTH, PERCENT
-from keeper.cli.common.output import JsonFlag, print_json, print_rows, printable_lines
+from keeper.cli.common.output import JsonFlag, print_json, print_value, printable_lines
 from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.trade.intent.notifications import notifications
 from keeper.common.errors import ConfigError
@@ -83,11 +83,7 @@ def print_order(resolved: ResolvedOrder, sent: list[str], as_json: bool) -> None
         "origin_data": fill.origin_data,
         "transactions": sent,
     }
-    if as_json:
-        print_json(value)
-        return
-    rows = [(key, "0x" + v.hex() if isinstance(v, bytes) else v) for key, v in value.items()]
-    print_rows("Order", rows)
+    print_value("Order", value, as_json=as_json)
 
 
 def confirm_and_run(

@@ -45,11 +45,9 @@ class ForkMarket:
     async def load(self) -> None:
         """Read the loans, and find the oracles and the balances that their rescues depend on."""
         with self.home.open_database() as store:
-            accounts, signed, unwinds = (
-                store.guarded_accounts(),
-                store.signed_orders(),
-                store.orders(),
-            )
+            accounts = store.guarded_accounts()
+            signed = store.signed_orders()
+            unwinds = store.orders()
         markets = Markets(self.home.settings, self._clients)
         for account in accounts:
             position = await read_position(market := markets.get(account.venue), account.owner)
@@ -145,10 +143,8 @@ class ForkMarket:
 
     def gas_in_token(self, chain: ChainId, token: bytes, gas: int) -> int:
         """Return the units of a token that some gas costs now."""
-        asset, wei = (
-            self.holdings.assets.get((chain, token)),
-            gas * self.forks[chain].anvil.base_fee,
-        )
+        asset = self.holdings.assets.get((chain, token))
+        wei = gas * self.forks[chain].anvil.base_fee
         return asset.units(self.native_value(chain, wei)) if asset else 0
 
     def prices_text(self) -> str:

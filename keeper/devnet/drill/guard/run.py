@@ -13,7 +13,7 @@ import trio
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.common.chains.facts import GWEI
-from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.errors import ConfigError, FlowkeeperError, first_error
 from keeper.common.formatting import chain_name, count
 from keeper.common.timing.background import background_tasks
 from keeper.common.units import ChainId
@@ -88,10 +88,7 @@ async def rehearse_on_forks(
             async with AsyncExitStack() as stack:
                 report = await _rehearse(stack, original, request, cache, announce)
         except* FlowkeeperError as group:  # a fork, a bridge's stand-in or the node has failed
-            error: BaseException = group
-            while isinstance(error, BaseExceptionGroup):
-                error = error.exceptions[0]
-            raise error from None
+            raise first_error(group) from None
     return report
 
 

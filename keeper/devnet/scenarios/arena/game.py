@@ -23,12 +23,13 @@ from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, published_prices
+from keeper.devnet.launch import Announce
 from keeper.devnet.operators import Operator
-from keeper.devnet.results import EXECUTED_TOPIC, ChainFacts, read_balances, read_store
+from keeper.devnet.results import EXECUTED_TOPIC, ChainFacts, read_balances, read_store, verdict
 from keeper.devnet.scenarios.arena.market import MARKET, PriceReplay
 from keeper.devnet.scenarios.arena.money import MAX_ERROR_USD, MoneyReading, read_money
 from keeper.devnet.scenarios.arena.traders import ArenaTraders
-from keeper.devnet.scenarios.liquidation import Announce, until
+from keeper.devnet.scenarios.liquidation import until
 from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.traders import venue_chain
 from keeper.settings import config
@@ -68,10 +69,8 @@ class Arena:
             nursery.start_soon(feeds.run)
             if not playground.is_funded(cluster):
                 self.announce("funding the keepers' fillers, the liquidity pool and the insurance")
-                hub, wallet = (
-                    cluster.spec.chain(cluster.spec.hub),
-                    cluster.wallets[cluster.spec.hub],
-                )
+                hub = cluster.spec.chain(cluster.spec.hub)
+                wallet = cluster.wallets[hub.id]
                 fund = system_account(cluster.spec, SystemAccount.INSURANCE)
                 await wallet.send(
                     *playground.deposit_calls(hub, wallet.address, fund, INSURANCE_TOKENS)
@@ -160,8 +159,7 @@ async def _joiner(cluster: Cluster, announce: Announce) -> AsyncIterator[Operato
         await joiner.launch(JOIN)
         yield joiner
     finally:
-        with trio.CancelScope(shield=True):
-            await joiner.stop()
+        await joiner.stop()
 
 
 async def _wait_until_joined(joiner: Operator) -> None:
@@ -234,5 +232,4 @@ async def _report(
         "its ledger agrees with its holdings": ledger_error <= MAX_ERROR_USD,
         "funds add up on all chains": is_conserved,
     }
-    failed = [assertion for assertion, holds in checks.items() if not holds]
-    return {"ok": not failed, "failed": failed, **report}
+    return verdict(checks) | report

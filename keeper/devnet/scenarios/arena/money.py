@@ -99,10 +99,8 @@ async def read_holdings(cluster: Cluster, home: Path) -> int:
     """Return the µUSD in a keeper's wallets, margin account and bond, and its unpaid bonuses."""
     addresses = account_addresses(config.load(home))
     operator = addresses[SenderRole.URGENT]
-    account, uusd = (
-        cluster.spec.account(operator),
-        await read_wallets(cluster, [*addresses.values()]),
-    )
+    account = cluster.spec.account(operator)
+    uusd = await read_wallets(cluster, [*addresses.values()])
     pools = {
         pool_account(cluster.spec, chain.id)
         for chain in cluster.contracts

@@ -22,11 +22,11 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.triggers import Side, Trigger, order_call
-from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.batch_sender import BatchSender, block_time
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds
+from keeper.devnet.launch import Announce
 from keeper.devnet.scenarios.arena.market import INITIAL_PPM, MARKET, PriceReplay
-from keeper.devnet.scenarios.liquidation import Announce
 from keeper.devnet.traders import FIRST_ACCOUNT, GAS, USD, venue_chain
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.creation import FEE_PPM, Arguments
@@ -235,10 +235,8 @@ class ArenaTraders:
             destination_chain=destination.id,
             destination_settler=word(far_settler),
         )
-        head = await wallet.rpc.call("eth_getBlockByNumber", ["latest", False])
-        final = await wallet.rpc.call("eth_getBlockByNumber", ["finalized", False])
-        now_s = int(head["timestamp"], 16)
-        final_s = now_s - int(final["timestamp"], 16)
+        now_s = await block_time(wallet.rpc)
+        final_s = now_s - await block_time(wallet.rpc, "finalized")
         is_urgent = number % URGENT_EVERY == 0 and final_s >= 2 * URGENT_LIFE_S
         life_s = URGENT_LIFE_S if is_urgent else final_s + ORDER_LIFE_S
         order = OnchainOrder(now_s + life_s, terms.encode())

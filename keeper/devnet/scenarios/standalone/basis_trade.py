@@ -26,23 +26,21 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from eth_account import Account
-from eth_account.messages import encode_typed_data
 from eth_utils.address import to_checksum_address
 
 from keeper.common.errors import LocalError
 from keeper.common.formatting import ratio
 from keeper.common.units import NO_DEBT, ChainId
-from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
-from keeper.devnet.cluster import KeeperProcess, scaled_timeout
+from keeper.devnet.chains import AnvilSpec, ensure_anvil, run_anvil
+from keeper.devnet.cluster import KeeperProcess, command, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness, automining
 from keeper.devnet.exchanges.ledger import KEY_FILE
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve, serve_http
-from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import run_reaper
+from keeper.devnet.results import verdict
 from keeper.devnet.scenarios.standalone.guard import GAS_FUNDS_WEI
 from keeper.devnet.scenarios.standalone.lending_chains import (
     ETHER,
@@ -50,14 +48,12 @@ from keeper.devnet.scenarios.standalone.lending_chains import (
     START_PRICE_USD,
     USD,
     GuardStage,
-    command,
+    create_keeper,
     deploy_stage,
 )
 from keeper.guard.margin.trigger import health_at
-from keeper.settings import home as home_folder
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from p2p.frost.keyfile import TEST_KDF_COST
 
 GUARDED, TWIN = 6, 7
 """The two traders' indices among the chain's test accounts."""
@@ -166,18 +162,10 @@ async def start_venues(
         )
         for at in range(2)
     ]
-    guard_stage, reserve_chain = (
-        await deploy_stage(anvils[0], 0, cache / "npm"),
-        ContractHarness(anvils[1]),
-    )
-    password = folder / "password"
-    password.write_text(PASSWORD + "\n")
-    password.chmod(0o600)
-    keeper = KeeperProcess(0, folder / "keeper-0", free_port(), 0, guard=reaper)
-    keys = home_folder.create(
-        keeper.home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="shadow",
-        p2p_port=None, http_port=keeper.http_port, password_file=password, work=TEST_KDF_COST,
-    )  # fmt: skip
+    guard_stage = await deploy_stage(anvils[0], 0, cache / "npm")
+    reserve_chain = ContractHarness(anvils[1])
+    endpoints = {anvil.chain: (anvil.url,) for anvil in anvils}
+    keeper, keys = create_keeper(folder, endpoints, "", reaper, mode="shadow")
     funds = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     async with automining(anvils[0]), automining(anvils[1]):
         usdc = await reserve_chain.token("USDC", 6)
@@ -195,35 +183,17 @@ async def start_venues(
     return stage, keeper
 
 
-def signed(stage: BasisStage, typed: Any) -> str:
-    """Return the guarded trader's signature of typed data."""
-    message = encode_typed_data(full_message=typed)
-    return (
-        "0x"
-        + bytes(Account.sign_message(message, stage.lending.anvil.key(GUARDED)).signature).hex()
-    )
-
-
 async def _guard_pair(stage: BasisStage, home: Path) -> None:
     """Run the commands of docs/tutorials/guard-a-hedged-position.md."""
     owner = stage.address(GUARDED)
     await command(home, "guard", "add", owner, "--venue", "hyperliquid")
     await command(home, "guard", "add", owner, "--venue", "aave0", "--target", "auto")
     key = json.loads(await command(home, "guard", "key", "hyperliquid", "--json"))
-    approval = "--nonce", str(key["nonce"]), "--signature", signed(stage, key["approval"])
+    approval = "--nonce", str(key["nonce"]), "--signature", stage.lending.signed(key["approval"])
     await command(home, "guard", "key", "hyperliquid", *approval)
     await command(home, "guard", "pair", "aave0:ETH", "hyperliquid:ETH", "--band", str(BAND))
     await command(home, "mode", "live")
-    order = "guard", "order", owner, "--venue", "aave0", "--collateral", "WETH", "--debt", "USDC"
-    arguments = *order, "--hedge"
-    typed = json.loads(await command(home, *arguments))
-    signatures = (
-        "--signature",
-        signed(stage, typed["order"]),
-        "--permit",
-        signed(stage, typed["permit"]),
-    )
-    await command(home, *arguments, "--until", str(typed["until"]), *signatures)
+    await stage.lending.sign_order(home, "--venue", "aave0", "--hedge")
 
 
 async def _provide_ccxt(stack: AsyncExitStack, cache: Path) -> None:
@@ -304,21 +274,16 @@ async def play(
                     stage.exchange.set_mark("ETH", Decimal(dollars))
                     stage.okx.set_mark("ETH", dollars)
                 for trader_index in (GUARDED, TWIN):
-                    health = await stage.lending.aave.health(
-                        stage.lending.harness.accounts[trader_index]
-                    )
-                    if (
-                        health < ETHER
-                        or stage.exchange.traders[stage.address(trader_index)].liquidations
-                    ):
+                    owner = stage.lending.harness.accounts[trader_index]
+                    health = await stage.lending.aave.health(owner)
+                    if health < ETHER or stage.exchange.traders[owner.lower()].liquidations:
                         lost.add(trader_index)
                 await _hold_price(stage, keeper, before)
                 deltas.append(await _settled(stage, keeper))
                 long, short = await stage.sizes()
                 announce(f"ether at ${dollars:,}: long {long:.2f}, short {short:.2f}")
         finally:
-            with trio.CancelScope(shield=True):
-                await keeper.stop()
+            await keeper.stop()
         nursery.cancel_scope.cancel()
     value = {
         "guarded_liquidated": int(GUARDED in lost),
@@ -341,8 +306,7 @@ async def play(
             stage.okx.liquidated or stage.okx.refusals
         ),
     }
-    failed = [text for text, holds in checks.items() if not holds]
-    return value | {"ok": not failed, "failed": failed}
+    return value | verdict(checks)
 
 
 async def run(folder: Path, cache: Path, announce: Callable[[str], None]) -> dict[str, Any]:

@@ -24,14 +24,16 @@ from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
 from keeper.common.chains.facts import FACTS, GWEI, ChainTraits
 from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
-from keeper.devnet.cluster import KeeperProcess, scaled_timeout
+from keeper.devnet.cluster import KeeperProcess, command, scaled_timeout
 from keeper.devnet.flaky_rpc.lagging_node import LaggingNode
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.devnet.flaky_rpc.pruning_node import PruningNode
+from keeper.devnet.launch import Announce
 from keeper.devnet.reaper import run_reaper
+from keeper.devnet.results import verdict
 from keeper.devnet.scenarios.standalone.events import GuardEvents, logs_of
-from keeper.devnet.scenarios.standalone.guard import Announce, ScenarioInputs, unwind_helper
+from keeper.devnet.scenarios.standalone.guard import ScenarioInputs, unwind_helper
 from keeper.devnet.scenarios.standalone.lending_chains import (
     ATTESTER_INDEX,
     ETHER,
@@ -40,7 +42,6 @@ from keeper.devnet.scenarios.standalone.lending_chains import (
     USD,
     GuardStage,
     bridge_sections,
-    command,
     create_keeper,
     deploy_stage,
     link_bridges,
@@ -171,8 +172,7 @@ async def run(
             announce(f"the guarded account and its twin each owe ${script.debt:,} against 10 ether")
             checker = await _play(sites, keeper, script, announce)
         finally:
-            with trio.CancelScope(shield=True):
-                await keeper.stop()
+            await keeper.stop()
         return await _report(sites, checker, advised)
 
 
@@ -250,18 +250,13 @@ async def _transfers(sites: Sequence[_Site]) -> tuple[int, int]:
 async def _report(sites: Sequence[_Site], checker: _StatusChecker, advised: int) -> dict[str, Any]:
     guarded, twin = await liquidated_pair(sites[0].stage)
     false_green_s = math.ceil(checker.false_green_s)
-    failed = [
-        assertion
-        for assertion, holds in (
-            ("the guarded account is saved", not guarded and checker.lowest_health >= ETHER),
-            ("its twin without a guard is liquidated", twin),
-            (
-                f"no green status is wrong for more than {MAX_FALSE_GREEN_S} s",
-                false_green_s <= MAX_FALSE_GREEN_S,
-            ),
-        )
-        if not holds
-    ]
+    checks = {
+        "the guarded account is saved": not guarded and checker.lowest_health >= ETHER,
+        "its twin without a guard is liquidated": twin,
+        f"no green status is wrong for more than {MAX_FALSE_GREEN_S} s": (
+            false_green_s <= MAX_FALSE_GREEN_S
+        ),
+    }
     return {
         "guarded_liquidated": int(guarded),
         "unguarded_liquidated": int(twin),
@@ -269,6 +264,4 @@ async def _report(sites: Sequence[_Site], checker: _StatusChecker, advised: int)
         "lowest_health": round(checker.lowest_health / ETHER, 3),
         "transfers": (await _transfers(sites))[1],
         "gas_advised_wei": advised,
-        "ok": not failed,
-        "failed": failed,
-    }
+    } | verdict(checks)

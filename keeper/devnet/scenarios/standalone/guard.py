@@ -11,7 +11,6 @@ keeper is the real process, set up by the real commands. The report is read from
 To unwind is to repay a loan by selling its own collateral, under an order that its owner signed.
 """
 
-import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -19,18 +18,19 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from eth_account import Account
-from eth_account.messages import encode_typed_data
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
 from keeper.common.units import PPM
 from keeper.devnet import control
-from keeper.devnet.cluster import KeeperProcess, scaled_timeout
+from keeper.devnet.batch_sender import block_time
+from keeper.devnet.cluster import KeeperProcess, command, scaled_timeout
 from keeper.devnet.contract_harness import Contract
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
+from keeper.devnet.launch import Announce
 from keeper.devnet.reaper import RegisterChild
+from keeper.devnet.results import verdict
 from keeper.devnet.scenarios.standalone.events import UNWOUND_TOPIC, GuardEvents, logs_of
 from keeper.devnet.scenarios.standalone.lending_chains import (
     DEBT,
@@ -42,7 +42,6 @@ from keeper.devnet.scenarios.standalone.lending_chains import (
     USD,
     GuardStage,
     bridge_sections,
-    command,
     create_keeper,
     linked_stages,
     liquidated_pair,
@@ -71,8 +70,6 @@ REPLAY_PAUSE_S = 2.0
 WALLET = "0x" + "12" * 20
 """The address to which the owner withdraws the guard's funds."""
 
-Announce = Callable[[str], None]
-
 
 @dataclass(frozen=True, slots=True)
 class ScenarioInputs:
@@ -100,23 +97,6 @@ def replay_of(prices: Path) -> ScenarioInputs:
     steps = steps_of(prices, START_PRICE_USD)
     debt = 10 * min(steps) * 83 // 95  # 10 ether · lowest price · liquidation threshold / 0.95
     return ScenarioInputs(steps, debt, debt * 3 // 4, is_replay=True)
-
-
-async def _order(home: Path, stage: GuardStage) -> None:
-    """Sign the owner's order that allows unwinding the guarded account as a last resort."""
-    owner = stage.harness.accounts[GUARDED]
-    arguments = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
-    typed = json.loads(await command(home, *arguments))
-    signatures = [
-        Account.sign_message(
-            encode_typed_data(full_message=typed[name]), stage.anvil.key(GUARDED)
-        ).signature.hex()
-        for name in ("order", "permit")
-    ]
-    until = str(typed["until"])
-    await command(
-        home, *arguments, "--until", until, "--signature", signatures[0], "--permit", signatures[1]
-    )
 
 
 @asynccontextmanager
@@ -150,7 +130,7 @@ async def _keeper(
     else:
         source = f"{funds_stage.anvil.chain}:USDC"
         await command(home, *add, "--floor", str(FLOOR), "--target", "1.6", "--from", source)
-        await _order(home, loan_stage)
+        await loan_stage.sign_order(home)
     try:
         await keeper.start()
         # The faucet needs anvil's own endpoints, not those of a simulated provider.
@@ -159,8 +139,7 @@ async def _keeper(
         control.write_chains(folder, endpoints, assets, keepers=[keeper])
         yield keeper, keys
     finally:
-        with trio.CancelScope(shield=True):
-            await keeper.stop()
+        await keeper.stop()
 
 
 async def run(
@@ -284,11 +263,6 @@ async def _withdraw(
     return {"withdrawn": round(received / USD, 2), "ok": not failed, "failed": failed}
 
 
-async def _time(stage: GuardStage, log: dict[str, Any]) -> int:
-    block = await stage.anvil.rpc.call("eth_getBlockByNumber", [log["blockNumber"], False])
-    return int(block["timestamp"], 16)
-
-
 async def _report(
     stages: Sequence[GuardStage],
     keys: Keys,
@@ -306,12 +280,12 @@ async def _report(
         earned += await _earned(stage, to_checksum_address(keys.address), script.steps[-1])
     lost = {borrower for borrower in closed if borrower == (0, guarded)}
     sent_at = [
-        await _time(stage, log)
+        await block_time(stage.anvil.rpc, log["blockNumber"])
         for stage in stages
         for log in await logs_of(stage.cctp, MESSAGE_SENT_TOPIC)
     ]
     arrived = [
-        await _time(stage, log)
+        await block_time(stage.anvil.rpc, log["blockNumber"])
         for stage in stages
         for log in await logs_of(stage.cctp, MESSAGE_RECEIVED_TOPIC)
     ]
@@ -330,22 +304,16 @@ async def _report(
         "latency": max(latencies, default=0),
         "unwound": len(await logs_of(unwind_helper(loan_stage), UNWOUND_TOPIC)),
     }
-    failed = [
-        assertion
-        for assertion, holds in (
-            ("the guarded account is saved", value["guarded_saved"] == 1),
-            (
-                "its twin without a guard is liquidated",
-                (0, loan_stage.harness.accounts[TWIN].lower()) in closed,
-            ),
-            ("funds came from the other chain", value["transfers"] > 0),
-            ("it was unwound once they were spent", script.is_replay or value["unwound"] > 0),
-            ("it was never liquidatable", not script.is_replay or lowest_health >= ETHER),
-            ("liquidations earned money", earned > 0),
-        )
-        if not holds
-    ]
-    return value | {"ok": not failed, "failed": failed}
+    twin = 0, loan_stage.harness.accounts[TWIN].lower()
+    checks = {
+        "the guarded account is saved": value["guarded_saved"] == 1,
+        "its twin without a guard is liquidated": twin in closed,
+        "funds came from the other chain": value["transfers"] > 0,
+        "it was unwound once they were spent": script.is_replay or value["unwound"] > 0,
+        "it was never liquidatable": not script.is_replay or lowest_health >= ETHER,
+        "liquidations earned money": earned > 0,
+    }
+    return value | verdict(checks)
 
 
 def unwind_helper(stage: GuardStage) -> Contract:

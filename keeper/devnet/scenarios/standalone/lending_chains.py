@@ -12,14 +12,17 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from eth_account import Account
+from eth_account.messages import encode_typed_data
 
 from keeper.common.errors import LocalError
 from keeper.common.formatting import chain_name, gas
 from keeper.common.units import ChainId, symbol
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
-from keeper.devnet.cluster import KeeperProcess, keeper_command, scaled_timeout
+from keeper.devnet.cluster import KeeperProcess, command, scaled_timeout
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
-from keeper.devnet.launch import PASSWORD
+from keeper.devnet.launch import PASSWORD, write_password
+from keeper.devnet.playground import bridge_settings
 from keeper.devnet.protocols.aave import Aave, deploy_aave
 from keeper.devnet.protocols.uniswap import Uniswap, deploy_uniswap
 from keeper.devnet.reaper import RegisterChild, run_reaper
@@ -80,6 +83,20 @@ class GuardStage:
         """Return the chain with the token that `keeper devnet fund` mints."""
         usdc = Token(symbol("USDC"), self.usdc.raw, 6)
         return ChainSpec(self.anvil.chain, contracts=(), tokens=(usdc,))
+
+    def signed(self, typed: Any) -> str:
+        """Return the guarded account's signature of typed data."""
+        message = encode_typed_data(full_message=typed)
+        return f"0x{Account.sign_message(message, self.anvil.key(GUARDED)).signature.hex()}"
+
+    async def sign_order(self, home: Path, *options: str) -> None:
+        """Sign the owner's order that allows unwinding the guarded account as a last resort."""
+        owner = self.harness.accounts[GUARDED]
+        line = "guard", "order", owner, "--collateral", "WETH", "--debt", "USDC", *options
+        typed = json.loads(await command(home, *line))
+        order, permit = (self.signed(typed[name]) for name in ("order", "permit"))
+        until = str(typed["until"])
+        await command(home, *line, "--until", until, "--signature", order, "--permit", permit)
 
     def sections(self) -> str:
         """Return the venue's section of `keeper.toml`."""
@@ -168,24 +185,8 @@ async def linked_stages(
 
 def bridge_sections(stages: Sequence[GuardStage], port: int) -> str:
     """Return the CCTP sections of `keeper.toml`; `port` is the attestation service's."""
-    ends = "".join(
-        f"""
-[bridges.usdc.chains.{stage.anvil.chain}]
-domain = {stage.domain}
-messenger = "{stage.cctp.address}"
-transmitter = "{stage.cctp.address}"
-token = "{stage.usdc.address}"
-"""
-        for stage in stages
-    )
-    return f"""
-[bridges.usdc]
-kind = "cctp"
-asset = "USDC"
-fee_ppm = 200
-service = "http://127.0.0.1:{port}"
-p95_s = 15
-{ends}"""
+    ends = [(one.anvil.chain, one.cctp.raw, one.usdc.raw) for one in stages]
+    return bridge_settings(ends, port, fee_ppm=200)
 
 
 async def wait_until_ready(keeper: KeeperProcess) -> None:
@@ -209,36 +210,19 @@ def create_keeper(
     sections: str,
     reaper: RegisterChild,
     index: int = 0,
+    mode: str = "live",
 ) -> tuple[KeeperProcess, Keys]:
-    """Create the home of a live standalone keeper; `sections` are appended to its settings."""
-    home, password = folder / f"keeper-{index}", folder / "password"
-    password.write_text(PASSWORD + "\n")
-    password.chmod(0o600)
+    """Create the home of a standalone keeper; `sections` are appended to its settings."""
+    home = folder / f"keeper-{index}"
     keeper = KeeperProcess(index, home, free_port(), 0, guard=reaper)
     keys = home_folder.create(
         home, None, {chain: tuple(urls) for chain, urls in endpoints.items()}, PASSWORD,
-        mode="live", p2p_port=None, http_port=keeper.http_port, password_file=password,
+        mode=mode, p2p_port=None, http_port=keeper.http_port, password_file=write_password(folder),
         work=TEST_KDF_COST,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
         file.write(sections)
     return keeper, keys
-
-
-async def command(home: Path, *arguments: str) -> str:
-    """Run a `keeper` command on a home and return what it prints.
-
-    Raises:
-        LocalError: it failed.
-    """
-    result = await trio.run_process(
-        [*keeper_command(), *arguments, "--home", str(home)], check=False, stdin=b"",
-        capture_stdout=True, capture_stderr=True,
-    )  # fmt: skip
-    if result.returncode != 0:
-        stderr = (result.stderr or b"").decode().strip()
-        raise LocalError(f"keeper {' '.join(arguments[:2])}: {stderr}", where=str(home))
-    return (result.stdout or b"").decode()
 
 
 async def send_advised_gas(

@@ -14,6 +14,7 @@ from keeper.chain.bitcoin.exit import parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import EXIT_AFTER
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
+from keeper.cli.common.trader import NetworkOptions
 from keeper.cli.trade import bitcoin as coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
@@ -30,11 +31,19 @@ HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
 SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()), rule_set=RULE_SET)
 
 
+def ask(amount: str, to: str) -> None:
+    coins.ask.__wrapped__(NetworkOptions(), amount, to, Path("eth.key"))
+
+
+def register(public: str) -> None:
+    coins.register.__wrapped__(NetworkOptions(), public, Path("eth.key"))
+
+
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, ...]]:
     """Return what would be sent on the hub."""
     requests: list[tuple[object, ...]] = []
-    monkeypatch.setattr(coins, "connect", lambda *_: Connection(SPEC, {}, bytes(20), None))
+    monkeypatch.setattr(NetworkOptions, "connect", lambda *_: Connection(SPEC, {}, bytes(20), None))
     monkeypatch.setattr(
         coins, "_request_on_hub", lambda *arguments: requests.append(arguments[2:5])
     )
@@ -49,7 +58,7 @@ def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, 
 def test_amounts_are_parsed_as_coins(
     sent: list[tuple[object, ...]], typed: str, units: int
 ) -> None:
-    coins.ask(typed, _payee(), Path("eth.key"))
+    ask(typed, _payee())
     assert sent == [(SPEC.chain(CHAIN).tokens[0].address, units, b"\x99" * 20)]
 
 
@@ -74,22 +83,24 @@ def test_invalid_input_is_named(
     sent: list[tuple[object, ...]], amount: str, to: str, said: str
 ) -> None:
     with pytest.raises(ConfigError, match=said):
-        coins.ask(amount, to, Path("eth.key"))
+        ask(amount, to)
     assert sent == []
 
 
 def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> None:
     for text in ("", "0x12", "ff" * 32, "zz" * 32):  # the third is no point of the curve
         with pytest.raises(ConfigError, match="not a public key"):
-            coins.register(text, Path("eth.key"))
+            register(text)
     assert sent == []
 
 
 def test_a_network_without_a_utxo_chain_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     network = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,), rule_set=RULE_SET)
-    monkeypatch.setattr(coins, "connect", lambda *_: Connection(network, {}, bytes(20), None))
+    monkeypatch.setattr(
+        NetworkOptions, "connect", lambda *_: Connection(network, {}, bytes(20), None)
+    )
     with pytest.raises(ConfigError, match="no such Bitcoin chain"):
-        coins.ask("1", _payee(), Path("eth.key"))
+        ask("1", _payee())
 
 
 def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
@@ -158,10 +169,10 @@ def test_a_second_exit_key_is_refused(sent, monkeypatch) -> None:
     other = PrivateKey().public_key.format()[1:].hex()
     monkeypatch.setattr(coins, "_account_state", lambda *_: (state, ACCOUNTS[0]))
     with pytest.raises(ConfigError, match="already has the permanent exit key"):
-        coins.register(other, Path("eth.key"))
+        register(other)
     assert sent == []
     monkeypatch.setattr(coins, "_account_state", lambda *_: (state, b"\x01" * 32))
-    coins.register(other, Path("eth.key"))
+    register(other)
     assert len(sent) == 1
 
 
@@ -170,15 +181,15 @@ def test_an_amount_above_the_balance_is_refused(sent, monkeypatch) -> None:
     monkeypatch.setattr(coins, "_account_state", lambda *_: (state, ACCOUNTS[0]))
     monkeypatch.setattr(coins, "balance", lambda *_: 6 * 10**8)
     with pytest.raises(ConfigError, match="has 6 coins, not 50000000"):
-        coins.ask("50000000", _payee(), Path("eth.key"))
-    coins.ask("6", _payee(), Path("eth.key"))
+        ask("50000000", _payee())
+    ask("6", _payee())
     assert len(sent) == 1
 
 
 def test_a_public_key_is_read_in_any_case_and_with_spaces(sent) -> None:
     key = PrivateKey(b"\x07" * 32).public_key.format()
     for text in (f" 0X{key[1:].hex().upper()} ", f"0x{key.hex()}\n", key[1:].hex()):
-        coins.register(text, Path("eth.key"))
+        register(text)
     assert [amount for _, amount, _ in sent] == [int.from_bytes(key[1:], "big")] * 3
 
 
