@@ -216,10 +216,8 @@ class Hedging:
         summary = f"{name} is {_usd(net)} USD {'short' if net < 0 else 'long'}"
         if abs(net) * PPM <= config.band * config.start_ppm:
             return Skip(task, f"{summary}, within its band of {_usd(config.band)}")
-        side, excess_uusd = (
-            (1 if net < 0 else -1),
-            abs(net) - config.band * config.target_ppm // PPM,
-        )
+        side = 1 if net < 0 else -1
+        excess_uusd = abs(net) - config.band * config.target_ppm // PPM
         choices, refusals = self._choices(index, exposure, venues, side, excess_uusd)
         steps: list[PlanStep] = []
         descriptions: list[str] = []

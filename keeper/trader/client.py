@@ -218,10 +218,8 @@ class Client:
 
     def credit(self, amount: Amount, *, chain: Chain | None = None) -> Credit:
         """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
-        spec, limit = (
-            self._venue(chain),
-            arguments.units(arguments.usd(amount), QUOTE_DECIMALS, "AMOUNT", allow_zero=True),
-        )
+        spec = self._venue(chain)
+        limit = arguments.units(arguments.usd(amount), QUOTE_DECIMALS, "AMOUNT", allow_zero=True)
         return set_credit(self.connection, spec, limit, check=self._check)
 
     def pools(self, *, own: bool = False) -> list[PoolStatus]:

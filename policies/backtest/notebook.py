@@ -215,36 +215,11 @@ def run(
         runs = [Run(spec, run_settings) for spec in specs for run_settings in seeded_settings]
         notes, assumed = notes_in(record), assumptions_of(record, seeded_settings[0])
         headline = headline_of(name, record, ticks, settings)
-        scores: dict[int, Score] = {}
 
         def on_progress(run_index: int, done: int) -> None:
             progress(specs[run_index // seeds].name, done, ticks)
 
-        for at, one in enumerate(runs):
-            if one.policy in local:
-                report_done = partial(on_progress, at)
-                scores[at] = local.run(one, record, ticks, report_done, decisions=decisions)
-        others = [at for at in range(len(runs)) if at not in scores]
-
-        def on_score(index: int, score: Score | PolicyFault) -> None:
-            if isinstance(score, PolicyFault):
-                raise score
-            scores[others[index]] = score
-
-        if on:
-            run_on_cluster(on, runs, record, ticks, on_score)
-        elif others:
-            work = partial(
-                run_local,
-                [runs[at] for at in others],
-                record,
-                ticks,
-                on_score,
-                progress=lambda index, done: on_progress(others[index], done),
-                decisions=decisions,
-            )
-            run_blocking(work)
-    rows = [scores[at] for at in range(len(runs))]
+        rows = scores_of(runs, record, ticks, local, on_progress, cluster=on, decisions=decisions)
     grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
     return Results(
         source=name,
@@ -256,6 +231,39 @@ def run(
         caveats=(*caveats_of(seeded_settings[0]), *too_slow(rows)),
         limits=(*limits_of(seeded_settings[0]), *what_seeds_vary(seeded_settings[0], seeds)),
     )
+
+
+def scores_of(
+    runs: Sequence[Run],
+    record: Path,
+    ticks: int,
+    local: LocalPolicies,
+    progress: Callable[[int, int], None],
+    *,
+    cluster: str = "",
+    decisions: bool = False,
+) -> list[Score]:
+    """Return each run's score, or raise its fault. `progress` gets (index of a run, ticks done)."""
+    scores = {
+        at: local.run(one, record, ticks, partial(progress, at), decisions=decisions)
+        for at, one in enumerate(runs)
+        if one.policy in local
+    }
+    others = [at for at in range(len(runs)) if at not in scores]
+
+    def on_score(index: int, score: Score | PolicyFault) -> None:
+        if isinstance(score, PolicyFault):
+            raise score
+        scores[others[index]] = score
+
+    if cluster:
+        run_on_cluster(cluster, runs, record, ticks, on_score)
+    elif others:
+        work = partial(run_local, [runs[at] for at in others], record, ticks, on_score)
+        run_blocking(
+            partial(work, progress=lambda at, done: progress(others[at], done), decisions=decisions)
+        )
+    return [scores[at] for at in range(len(runs))]
 
 
 def world_of(

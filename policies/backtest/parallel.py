@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 import trio
 
+from keeper.common.errors import first_error
 from policies import api
 from policies.backtest.runner import OnResult, job_of, run_policy, run_sequence
 from policies.backtest.score import Score
@@ -43,9 +44,7 @@ class Run(msgspec.Struct, frozen=True):
 
 def cores() -> int:
     """Return how many backtests this machine can run at once."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 async def run_local(
@@ -77,10 +76,11 @@ async def run_local(
         RecordError: the record is damaged.
     """
     waiting = iter(enumerate(runs))
-    errors: list[Exception] = []
 
     async def run_with_details(run_index: int, run: Run) -> None:
-        report = partial(_report_progress, progress, run_index)
+        def report(_name: str, done: int) -> None:
+            progress(run_index, done)
+
         result: Score | PolicyFault
         try:
             result = await run_policy(
@@ -93,26 +93,19 @@ async def run_local(
     def job(run: Run) -> TrialJob:
         return job_of(run.policy, run.record or record, run.settings, ticks)
 
-    async def work(nursery: trio.Nursery) -> None:
-        try:
-            if closes:
-                for run_index, run in waiting:
-                    await run_with_details(run_index, run)
-            else:
-                await run_sequence(((at, run.policy, job(run)) for at, run in waiting), on_result)
-        except Exception as error:  # noqa: BLE001  raised below, outside an ExceptionGroup
-            errors.append(error)
-            nursery.cancel_scope.cancel()
+    async def work() -> None:
+        if closes:
+            for run_index, run in waiting:
+                await run_with_details(run_index, run)
+        else:
+            await run_sequence(((at, run.policy, job(run)) for at, run in waiting), on_result)
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(max_processes or cores(), len(runs))):
-            nursery.start_soon(work, nursery)
-    if errors:
-        raise errors[0]
-
-
-def _report_progress(progress: Progress, run_index: int, _name: str, done: int) -> None:
-    progress(run_index, done)
+    try:
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(max_processes or cores(), len(runs))):
+                nursery.start_soon(work)
+    except ExceptionGroup as group:
+        raise first_error(group) from None
 
 
 def run_on_cluster(
@@ -151,8 +144,9 @@ def run_on_cluster(
         while waiting or in_flight:
             while waiting and len(in_flight) < max_in_flight:
                 run_index, run = waiting.pop()
+                encoded = msgspec.msgpack.encode(run)
                 record_ref = put_record(run.record or record)
-                handle = task.remote(record_ref, files[run.policy.target], _encode_run(run), ticks)
+                handle = task.remote(record_ref, files[run.policy.target], encoded, ticks)
                 in_flight[handle] = run_index
             for done in ray.wait(list(in_flight))[0]:
                 reply = msgspec.msgpack.decode(ray.get(done), type=TrialFinished | api.Fault)
@@ -163,10 +157,6 @@ def run_on_cluster(
     finally:
         if started_here:
             ray.shutdown()
-
-
-def _encode_run(run: Run) -> bytes:
-    return msgspec.msgpack.encode(run)
 
 
 def _source_of(target: str) -> Mapping[str, bytes]:

@@ -199,10 +199,8 @@ def _market_cell(seeds: Sequence[Score], place: str) -> str:
     market_scores = [seed.places[place] for seed in seeds if place in seed.places]
     if not market_scores:
         return "-"
-    net, possible = (
-        _cell([score.net for score in market_scores], format_usd),
-        mean(score.possible for score in market_scores),
-    )
+    net = _cell([score.net for score in market_scores], format_usd)
+    possible = mean(score.possible for score in market_scores)
     return f"{net} of {format_usd(round(possible))}" if possible else net
 
 

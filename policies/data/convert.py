@@ -228,10 +228,8 @@ def notes_of(series: Sequence[Series]) -> list[str]:
     columns = dict.fromkeys(one.columns for one in series if one.columns)
     notes = [f"The prices were read with {text}." for text in columns]
     for market_series in series:
-        intervals, lengths = (
-            np.diff(market_series.rows[:, 0]),
-            _candle_durations(market_series.rows)[:-1],
-        )
+        intervals = np.diff(market_series.rows[:, 0])
+        lengths = _candle_durations(market_series.rows)[:-1]
         gaps = np.flatnonzero(intervals > lengths)
         notes += [f"{market_series.market}: {note}" for note in market_series.notes]
         if (usual_ms := usual_step(market_series.rows)) >= LONG_CANDLE_MS:

@@ -459,11 +459,9 @@ def _sort_and_deduplicate(rows: Rows, *, one_price_per_row: bool) -> tuple[Rows,
         notes.append(f"{len(duplicates)} duplicate rows left out")
     same_time = np.flatnonzero(rows[1:, 0] == rows[:-1, 0])
     if len(same_time):
-        at, first_close, second_close = (
-            rows[same_time[0], 0],
-            rows[same_time[0], 4],
-            rows[same_time[0] + 1, 4],
-        )
+        at = rows[same_time[0], 0]
+        first_close = rows[same_time[0], 4]
+        second_close = rows[same_time[0] + 1, 4]
         when = datetime.fromtimestamp(at / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
         if not one_price_per_row:
             raise ValueError(

@@ -26,11 +26,9 @@ def funds_for_orders(
     needs = Counter[Key]()
     priced = [order for order in view.orders if {order.asked, order.given} <= prices.keys()]
     for order in sorted(priced, key=lambda order: (-_fee(order, prices), order.order)):
-        key, amount, price = (
-            (order.destination, order.asked),
-            order.asked_amount,
-            prices[order.asked],
-        )
+        key = (order.destination, order.asked)
+        amount = order.asked_amount
+        price = prices[order.asked]
         fee = _fee(order, prices)
         if key not in stocks or amount > free[order.asked] or fee <= 0:
             continue

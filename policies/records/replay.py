@@ -184,10 +184,8 @@ def _without_reasons(decisions: Iterable[Decision]) -> tuple[Decision, ...]:
 def _changes(
     view: int, recorded: tuple[Decision, ...], replayed: tuple[Decision, ...]
 ) -> Iterator[Change]:
-    before, after = (
-        {decision.task: decision for decision in recorded},
-        {decision.task: decision for decision in replayed},
-    )
+    before = {decision.task: decision for decision in recorded}
+    after = {decision.task: decision for decision in replayed}
     changed = False
     for task in sorted(before.keys() | after.keys()):
         old, new = before.get(task), after.get(task)

@@ -55,10 +55,11 @@ class ProtectionPlanner(PlanBuilder):
             )
         statement = read_statement(self.connection, with_requests=False)
         state = statement.state
-        actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
-            budget_uusd
-        )
-        actions += ["reduce net exposure, and hedges in steps"] * reduce
+        actions = []
+        if budget_uusd:
+            actions.append(f"deposit from the wallet, at most {dollars(budget_uusd)} in total")
+        if reduce:
+            actions.append("reduce net exposure, and hedges in steps")
         response = (
             f"restore {format_units(target_ppm, 6)}: {', then '.join(actions)}"
             if actions
@@ -66,7 +67,7 @@ class ProtectionPlanner(PlanBuilder):
         )
         level = format_units(floor_ppm, 6)
         text = f"for {duration_s} s, whenever the health is below {level}, {response}"
-        goals = [f"keep the health above {level}"] * has_action
+        goals = [f"keep the health above {level}"] if has_action else []
         terms = MonitorTerms(
             floor_ppm=floor_ppm,
             target_ppm=target_ppm,
@@ -78,7 +79,8 @@ class ProtectionPlanner(PlanBuilder):
         )
         hedges = "close the other side of a hedge once a trigger or keepers close one side"
         text = f"{text}; {hedges}"
-        goals += [hedges] * close_other_side
+        if close_other_side:
+            goals.append(hedges)
         if exits:
             text = f"{text}; {exits}"
             goals.append(str(exits))

@@ -147,10 +147,8 @@ class TransferPlanner(PlanBuilder):
                 *route.bridge, amount, route.max_input, route.takes_all
             )
             return
-        offered, requested = (
-            (router.token_on(route.origin), route.max_input),
-            (router.token, amount),
-        )
+        offered = (router.token_on(route.origin), route.max_input)
+        requested = (router.token, amount)
         order = settler.make_order(
             self.connection, offered, router.destination, requested, router.recipient
         )

@@ -113,10 +113,8 @@ def find_locks(
     path, first, found = folder / f"standby-{chain.id}.json", chain.start_block, []
     with suppress(OSError, ValueError, TypeError):
         block, encoded = json.loads(path.read_text())
-        found, first = (
-            [standby.StandbyTerms.decode(bytes.fromhex(one)) for one in encoded],
-            int(block),
-        )
+        found = [standby.StandbyTerms.decode(bytes.fromhex(one)) for one in encoded]
+        first = int(block)
     head = connection.head(chain.id)
     topics = (standby.LOCKED_TOPIC, None, connection.owner.rjust(32, b"\0"))
     logs = connection.watch(chain.id, connection.address(chain, CONTRACT), topics, first)()

@@ -3,7 +3,6 @@
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import replace as replace_fields
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -15,7 +14,7 @@ from policies.api import Kind
 from policies.backtest import notebook
 from policies.backtest.assumptions import too_slow
 from policies.backtest.in_process import LocalPolicies
-from policies.backtest.parallel import Run, run_local
+from policies.backtest.parallel import Run
 from policies.backtest.records.time_range import Moment, range_ms
 from policies.backtest.routing.flow import OrderFlow, RoutingOptions
 from policies.backtest.routing.results import BUILT_IN, NO_ROUTING, RoutingResults
@@ -28,7 +27,6 @@ from policies.data.orders import DAY_MS, PastOrder
 from policies.data.series import ReadOptions
 from policies.sandbox.discovery import spec_of
 from policies.sandbox.process import PolicyFault, PolicySpec
-from policies.sandbox.session import run_blocking
 
 DAYS = 30
 """The length of an invented flow in a backtest."""
@@ -122,25 +120,14 @@ def _scores_of(
     local: LocalPolicies,
     progress: Callable[[str, int, int], None],
 ) -> tuple[Score, ...]:
-    rounds, scores = ROUNDS_PER_ORDER * len(flow.orders), dict[int, Score]()
-    others = [at for at, run in enumerate(runs) if run.policy not in local]
+    rounds = ROUNDS_PER_ORDER * len(flow.orders)
 
     def report(at: int, done: int) -> None:
         progress(runs[at].policy.name, done, max(done, rounds))
 
-    def on_score(index: int, score: Score | PolicyFault) -> None:
-        if isinstance(score, PolicyFault):
-            raise score
-        scores[others[index]] = score
-
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
         flow.save(path := Path(folder, "orders"))
-        for at, run in enumerate(runs):
-            if at not in others:
-                scores[at] = local.run(run, path, rounds, partial(report, at))
-        work = partial(run_local, [runs[at] for at in others], path, rounds, on_score)
-        run_blocking(partial(work, progress=lambda index, done: report(others[index], done)))
-    return tuple(scores[at] for at in range(len(runs)))
+        return tuple(notebook.scores_of(runs, path, rounds, local, report))
 
 
 class OrderWorlds:

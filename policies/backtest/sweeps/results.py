@@ -136,10 +136,8 @@ class Sweep:
         last = max(row["stretch"] for row in self.rows)
         results = []
         for stretch in range(last):
-            settings, next_ranking = (
-                self.settings_of(self.best(stretch)[0]),
-                self.best(stretch + 1),
-            )
+            settings = self.settings_of(self.best(stretch)[0])
+            next_ranking = self.best(stretch + 1)
             next_result = next(row for row in next_ranking if settings.items() <= row.items())
             results.append(
                 {
