@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,7 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from keeper.cli.audit.snapshot import bring as cli_bring
 from keeper.cli.common.state import home_state
@@ -52,6 +53,15 @@ from tests.support.contracts import (
 from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 KEYS = [ContractEnv.key(payer) for payer in ("alice", "bob")]
+ORDER = {
+    "origin": FIRST,
+    "destination": FIRST + 1,
+    "input_token": "USDC",
+    "input_amount": 100,
+    "output_token": "USDC",
+    "output_amount": 90,
+    "recipient": "0x" + "11" * 20,
+}
 
 
 @pytest.fixture(scope="module")
@@ -105,9 +115,9 @@ class Home:
         assert drafted["flow"] == hexed(self.flow.id)
         return out
 
-    def play(self, payer: str) -> None:
-        """Execute the recorded transactions as an actor."""
-        for chain, secret, sends in self.sent:
+    def play(self, payer: str, count: int = 1) -> None:
+        """Execute the first recorded batches as an actor. `run` sends each of them twice."""
+        for chain, secret, sends in self.sent[:count]:
             assert secret == ContractEnv.key(payer)
             for call in sends:
                 assert call.to is not None
@@ -119,12 +129,19 @@ class Home:
         self.net.view()
         self.archive.add(self.net.snapshot.header.hash(), self.net.snapshot, 0)
 
+    def invoke(self, *arguments: str) -> Result:
+        return CliRunner().invoke(app, [*arguments, "--home", str(self.folder)])
+
     def run(self, *arguments: str) -> Any:
-        result = CliRunner().invoke(app, [*arguments, "--home", str(self.folder), "--json"])
+        result = self.invoke(*arguments, "--json")
         assert result.exit_code == 0, result.output or repr(result.exception)
-        plain = CliRunner().invoke(app, [*arguments, "--home", str(self.folder)])
-        assert plain.exit_code == 0
+        assert self.invoke(*arguments).exit_code == 0
         return json.loads(result.stdout)
+
+    def refusal(self, *arguments: str) -> str:
+        error = self.invoke(*arguments).exception
+        assert isinstance(error, ConfigError), arguments
+        return str(error)
 
 
 @pytest.fixture
@@ -204,7 +221,6 @@ def test_open_locks_the_legs_of_one_payer(home: Home) -> None:
     assert home.run("trade", "flow", "open", flow)["flow"] == hexed(home.flow.id)
     assert home.sent == []
     home.run("trade", "flow", "open", flow, "--key", key)
-    del home.sent[1:]  # `run` executes each command twice
     home.play("alice")
     assert stages(home) == [2, 0]
     home.run("trade", "flow", "open", flow, "--key", key)
@@ -215,18 +231,13 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     flow = home.draft(deposit=5)
     keys = {payer: str(home.folder / f"{payer}.key") for payer in ("alice", "bob")}
     home.run("trade", "flow", "open", flow, "--key", keys["alice"])
-    del home.sent[1:]
     home.play("alice")
     assert stages(home) == [1, 0]
-    arguments = ["trade", "flow", "lock", flow, "--key", keys["alice"], "--home", str(home.folder)]
-    early = CliRunner().invoke(app, arguments)
-    assert isinstance(early.exception, ConfigError)
-    assert "the deposit of leg 1 is not placed" in str(early.exception)
+    early = home.refusal("trade", "flow", "lock", flow, "--key", keys["alice"])
+    assert "the deposit of leg 1 is not placed" in early
     home.run("trade", "flow", "open", flow, "--key", keys["bob"])
-    del home.sent[1:]
     home.play("bob")
     home.run("trade", "flow", "lock", flow, "--key", keys["alice"])
-    del home.sent[1:]
     home.play("alice")
     assert stages(home) == [2, 1]
     home.net.day()  # bob does not lock
@@ -239,8 +250,7 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     assert [leg["state"] for leg in shown["legs"]] == ["locked", "deposit lost"]
     home.run("trade", "flow", "pay", shown["flow"], "--key", keys["alice"])
     assert [chain for chain, _, _ in home.sent[:2]] == [FIRST, FIRST + 1]
-    del home.sent[2:]
-    home.play("alice")
+    home.play("alice", 2)
     assert [home.net.held(1, payer) for payer in ("alice", "bob")] == [
         START_BALANCE + 5,
         START_BALANCE - 5,
@@ -255,54 +265,40 @@ def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     bad = home.folder / "bad.json"
     drafted = json.loads(Path(flow).read_text())
     first = rows(home.net)[0]
+    opening, draft = ("flow", "open", str(bad)), ("flow", "draft", str(bad), "--out", out)
+    bad_terms = (
+        {"number": -1},
+        {"epoch": 1 << 32},
+        {"lock_by": "soon"},
+        {"arm_by": drafted["lock_by"] - 60},
+    )
+    bad_fields = (
+        {"amount": 1.5},
+        {"deposit": -1},
+        {"chain": 5},
+        {"token": "EUR"},
+        {"receiver": "11" * 32},
+        {"into": "Bank"},
+        {"market": "x" * 33},
+        {"market": "ETH-USD", "account": -1},
+    )
     for arguments, text in (
-        (("trade", "flow", "open", flow, "--key", str(outsider)), ""),
-        (("trade", "flow", "open", flow, "--key", str(bad)), ""),
-        (("trade", "flow", "open", str(bad)), "{"),
-        (("trade", "flow", "open", str(bad)), "[]"),
-        (("trade", "flow", "open", str(bad)), json.dumps(drafted | {"number": -1})),
-        (("trade", "flow", "open", str(bad)), json.dumps(drafted | {"epoch": 1 << 32})),
-        (("trade", "flow", "open", str(bad)), json.dumps(drafted | {"lock_by": "soon"})),
-        (
-            ("trade", "flow", "open", str(bad)),
-            json.dumps(drafted | {"arm_by": drafted["lock_by"] - 60}),
-        ),
-        (("trade", "flow", "draft", str(bad), "--out", out), "[]"),
-        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first | {"amount": 1.5}])),
-        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first | {"deposit": -1}])),
-        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first | {"chain": 5}])),
-        (
-            ("trade", "flow", "draft", str(bad), "--out", out),
-            json.dumps([first | {"token": "EUR"}]),
-        ),
-        (
-            ("trade", "flow", "draft", str(bad), "--out", out),
-            json.dumps([first | {"receiver": "11" * 32}]),
-        ),
-        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first] * 17)),
-        (
-            ("trade", "flow", "draft", str(bad), "--out", out),
-            json.dumps([first | {"into": "Bank"}]),
-        ),
-        (
-            ("trade", "flow", "draft", str(bad), "--out", out),
-            json.dumps([first | {"market": "x" * 33}]),
-        ),
-        (
-            ("trade", "flow", "draft", str(bad), "--out", out),
-            json.dumps([first | {"market": "ETH-USD", "account": -1}]),
-        ),
-        (
-            ("trade", "flow", "draft", str(bad), "--out", out, "--within", "300"),
-            json.dumps([first | {"deposit": 1}]),
-        ),
-        (("trade", "flow", "trace", "ff"), ""),
-        (("trade", "intent", "status", "ff"), ""),
+        (("flow", "open", flow, "--key", str(outsider)), ""),
+        (("flow", "open", flow, "--key", str(bad)), ""),
+        (opening, "{"),
+        (opening, "[]"),
+        *((opening, json.dumps(drafted | change)) for change in bad_terms),
+        (draft, "[]"),
+        *((draft, json.dumps([first | change])) for change in bad_fields),
+        (draft, json.dumps([first] * 17)),
+        ((*draft, "--within", "300"), json.dumps([first | {"deposit": 1}])),
+        (("flow", "trace", "ff"), ""),
+        (("intent", "status", "ff"), ""),
     ):
         bad.write_text(text)
         home.view()
-        result = CliRunner().invoke(app, [*arguments, "--home", str(home.folder)])
-        assert isinstance(result.exception, ConfigError | KeyFileError), arguments
+        error = home.invoke("trade", *arguments).exception
+        assert isinstance(error, ConfigError | KeyFileError), (arguments, text)
     assert home.sent == []
     assert not Path(out).exists()
 
@@ -324,8 +320,7 @@ def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
     assert {leg["settled"] for leg in traced["legs"]} == {"commit"}
     home.run("trade", "flow", "pay", flow["flow"], "--key", str(home.folder / "alice.key"))
     assert {chain for chain, _, _ in home.sent} == {FIRST, FIRST + 1}
-    del home.sent[2:]
-    home.play("alice")
+    home.play("alice", 2)
     home.view()
     (flow,) = home.run("trade", "flow", "status", flow["flow"])
     assert [leg["state"] for leg in flow["legs"]] == ["paid", "paid"]
@@ -345,16 +340,8 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     ]
     offers, out = home.folder / "offers.json", home.folder / "planned.json"
     offers.write_text(json.dumps(rows))
-    arguments = [
-        "trade",
-        "flow",
-        "plan",
-        str(offers),
-        "--from",
-        f"{FIRST}:USDC",
-        "--to",
-        f"{FIRST + 1}:USDC",
-    ]
+    arguments = ["trade", "flow", "plan", str(offers)]
+    arguments += ["--from", f"{FIRST}:USDC", "--to", f"{FIRST + 1}:USDC"]
     arguments += ["--payer", hexed(home.net.envs[0].actor("alice")), "--out", str(out)]
     arguments += ["--account", "11" * 32]
     level = 0
@@ -388,9 +375,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         (["--amount", "100", "--account", "11"], "is not 32 bytes"),
         (["--amount", "100", "--payer", "11"], "not an address"),
     ):
-        result = CliRunner().invoke(app, [*arguments, *more, "--home", str(home.folder)])
-        assert isinstance(result.exception, ConfigError), more
-        assert text in str(result.exception), more
+        assert text in home.refusal(*arguments, *more), more
     monkeypatch.setattr(cli_plan, "home_state", state)
     monkeypatch.setattr(planning, "call_view", AsyncMock(side_effect=ask))
     home.run(*arguments, "--amount", "500")
@@ -400,8 +385,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     level = 2  # a breaker stops the cheaper maker
     assert home.run(*arguments, "--amount", "500")["left_out"][0][1] == "cursed"
     assert json.loads(out.read_text())[0]["receiver"] == hexed(far)
-    result = CliRunner().invoke(app, [*arguments, "--amount", "1001", "--home", str(home.folder)])
-    assert "no route delivers 1001" in str(result.exception)
+    assert "no route delivers 1001" in str(home.invoke(*arguments, "--amount", "1001").exception)
 
 
 @pytest.mark.slow
@@ -412,7 +396,6 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
 
     def does(*arguments: str) -> int:
         home.run("trade", "account", *arguments, *place)
-        del home.sent[1:]  # `run` executes each command twice
         home.play("alice")
         return int(net.envs[0].call("Perps", "position", account, ETH_USD).value[0])
 
@@ -430,30 +413,10 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     assert does("order", "ETH-USD", "0.5", "--close") == -150_000_000
     republish_prices(net.envs[0])
     assert does("fill") == -E8
-    for arguments in (
-        ["1.5.1"],
-        ["0"],
-        ["1", "--short", "--close"],
-        ["1e-9"],
-        ["1", "--worst", "x"],
-    ):
-        result = CliRunner().invoke(
-            app,
-            [
-                "trade",
-                "account",
-                "order",
-                "ETH-USD",
-                *arguments,
-                *place,
-                "--home",
-                str(home.folder),
-            ],
-        )
-        assert isinstance(result.exception, ConfigError), arguments
-    result = CliRunner().invoke(
-        app, ["trade", "account", "order", "ETH–USD", "1", *place, "--home", str(home.folder)]
-    )
+    order = "trade", "account", "order"
+    for line in ("1.5.1", "0", "1 --short --close", "1e-9", "1 --worst x"):
+        assert home.refusal(*order, "ETH-USD", *line.split(), *place)
+    result = home.invoke(*order, "ETH–USD", "1", *place)
     assert "there is no market 'ETH–USD' on chain" in str(result.exception)
 
 
@@ -461,7 +424,6 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
     net, place = home.net, ["--chain", str(FIRST), "--key", str(home.folder / "alice.key")]
     for arguments in (("lend", "1_250.5"), ("leave", "12.5%"), ("leave", " All ")):
         home.run("trade", "pool", *arguments, *place)
-        del home.sent[1:]
         home.play("alice")
     home.view()
     requests = sorted(
@@ -487,17 +449,8 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
     account = home.run("trade", "account", "show", hexed(net.envs[0].actor("alice")))
     assert account["lent"] == [{"chain": FIRST, "part_ppm": 250_000, "leaving_ppm": 100_000}]
     place[1] = "7"
-    for arguments in (
-        ("lend", "0"),
-        ("lend", "ten"),
-        ("leave", "half"),
-        ("leave", "101%"),
-        ("lend", "1"),
-    ):
-        result = CliRunner().invoke(
-            app, ["trade", "pool", *arguments, *place, "--home", str(home.folder)]
-        )
-        assert isinstance(result.exception, ConfigError), arguments
+    for line in ("lend 0", "lend ten", "leave half", "leave 101%", "lend 1"):
+        assert home.refusal("trade", "pool", *line.split(), *place)
 
 
 def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
@@ -507,12 +460,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     alice, key = net.envs[0].actor("alice"), str(home.folder / "alice.key")
     legs, out = home.folder / "reduce.json", str(home.folder / "flow.json")
     arguments = ["trade", "flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
-
-    def refused(*more: str) -> str:
-        result = CliRunner().invoke(app, [*arguments, *more, "--home", str(home.folder)])
-        assert isinstance(result.exception, ConfigError), more
-        return str(result.exception)
-
+    refused = partial(home.refusal, *arguments)
     home.view()
     assert "has 0 positions" in refused()
     for at, size in enumerate(sizes):
@@ -543,16 +491,14 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     assert [leg["market"] for leg in drafted["legs"]] == ["ETH-USD", "ETH-USD"]
     home.run("trade", "flow", "open", out, "--key", key)
     assert [len(sends) for _, _, sends in home.sent] == [1, 1, 1, 1]  # nothing to approve
-    del home.sent[2:]
-    home.play("alice")
+    home.play("alice", 2)
     assert stages(home) == [2, 2]
     home.view()
     for decision in net.outstanding():
         net.bring(decision)
     home.view()
     home.run("trade", "flow", "pay", drafted["flow"], "--key", key)
-    del home.sent[2:]
-    home.play("alice")
+    home.play("alice", 2)
     for at in range(2):
         net.fill(at, "alice")
     assert "is not final yet" in refused()
@@ -567,16 +513,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
 def test_an_intent_is_opened_and_followed(home: Home) -> None:
     here, there = home.net.envs
     home.net.count_units_as_dollars()
-    row = {
-        "origin": FIRST,
-        "destination": FIRST + 1,
-        "input_token": "USDC",
-        "input_amount": 100,
-        "output_token": "USDC",
-        "output_amount": 90,
-        "recipient": hexed(there.actor("carol")),
-        "fill_within_s": 60,
-    }
+    row = ORDER | {"recipient": hexed(there.actor("carol")), "fill_within_s": 60}
     path, key = home.folder / "order.json", str(home.folder / "alice.key")
     path.write_text(json.dumps(row))
     dry_run = home.run("trade", "intent", "open", str(path), "--key", key, "--dry")
@@ -620,48 +557,17 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
 )
 @pytest.mark.slow
 def test_impossible_orders_are_refused(home: Home, change: dict[str, Any]) -> None:
-    row = {
-        "origin": FIRST,
-        "destination": FIRST + 1,
-        "input_token": "USDC",
-        "input_amount": 100,
-        "output_token": "USDC",
-        "output_amount": 90,
-        "recipient": "0x" + "11" * 20,
-    }
     with pytest.raises(ConfigError):
-        read_order(home.net.spec, row | change, "order.json", chain_id)
+        read_order(home.net.spec, ORDER | change, "order.json", chain_id)
     with pytest.raises(ConfigError):  # a margin account, where there is no vault
-        read_order(home.net.spec, row | {"recipient": "11" * 32}, "order.json", chain_id)
+        read_order(home.net.spec, ORDER | {"recipient": "11" * 32}, "order.json", chain_id)
 
 
 def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> None:
     home.view()
     path, key = home.folder / "order.json", home.folder / "alice.key"
-    row = {
-        "origin": FIRST,
-        "destination": FIRST + 1,
-        "input_token": "USDC",
-        "input_amount": 100,
-        "output_token": "USDC",
-        "output_amount": 90,
-        "recipient": "0x" + "11" * 20,
-        "health_ppm": 1_050_000,
-    }
-    path.write_text(json.dumps(row))
-    arguments = [
-        "trade",
-        "intent",
-        "open",
-        str(path),
-        "--key",
-        str(key),
-        "--home",
-        str(home.folder),
-    ]
-    result = CliRunner().invoke(app, arguments)
-    assert isinstance(result.exception, ConfigError)
-    assert "health" in str(result.exception)
+    path.write_text(json.dumps(ORDER | {"health_ppm": 1_050_000}))
+    assert "health" in home.refusal("trade", "intent", "open", str(path), "--key", str(key))
     assert home.sent == []
 
 

@@ -1,6 +1,7 @@
 """`keeper network bond` on a real chain: posting, increasing and withdrawing a bond."""
 
 import json
+from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,7 @@ from keeper.devnet.chains import Anvil
 from keeper.network.deploy.contracts import deploy_chain, install_committee
 from keeper.network.deploy.creation import UNBONDING_S
 from keeper.settings import home as home_folder
+from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
@@ -54,10 +56,11 @@ async def deployed(anvil: Anvil) -> NetworkSpec:
 
 
 class Operator:
-    """An operator at its shell."""
+    """An operator at its shell, whose keeper has ten ether."""
 
     def __init__(self, anvil: Anvil, folder: Path, spec: NetworkSpec) -> None:
         self.anvil, self.home, self.admin = anvil, folder / "home", folder / "admin.key"
+        self.spec = spec
         (folder / "network.json").write_text(json.dumps(spec.to_json()))
         self.admin.write_text(anvil.key(3).hex())
         self.password = folder / "password"
@@ -82,60 +85,65 @@ class Operator:
         assert result.exit_code == code, result.output or repr(result.exception)
         return json.loads(result.stdout) if code == 0 else result
 
+    async def register(self, amount: str, admin: int = 3, code: int = 0) -> Any:
+        """Post the first bond, with one of the chain's accounts as its admin."""
+        address = "0x" + address_of(self.anvil.key(admin)).hex()
+        return await self.invoke("register", "--admin", address, "--amount", amount, code=code)
+
     async def refused(self, *arguments: str) -> str:
         """Return the message of a command that must fail with a `FlowkeeperError`."""
         result = await self.invoke(*arguments, code=1)
         return str(result.exception)
 
 
-async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path, capsys) -> None:
+@pytest.fixture
+async def operator(anvil_binary: Path, tmp_path: Path) -> AsyncIterator[Operator]:
     async with chain_of(anvil_binary, HUB) as anvil:
-        spec = await deployed(anvil)
-        operator = Operator(anvil, tmp_path, spec)
-        funds = ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
-        await anvil.rpc.call("anvil_setBalance", funds)
-        admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
-        assert (await operator.invoke("status"))["status"] == "none"
-        too_small = await operator.refused(
-            "register", "--admin", "0x" + admin.hex(), "--amount", "0.5"
+        operator = Operator(anvil, tmp_path, await deployed(anvil))
+        await anvil.rpc.call(
+            "anvil_setBalance", [f"0x{operator.made.address.hex()}", hex(10 * ETHER)]
         )
-        assert "below the minimum of 1" in too_small
-        too_large = await operator.refused(
-            "register", "--admin", "0x" + admin.hex(), "--amount", "11"
-        )
-        assert f"send more of the native token to {funds[0]}" in too_large
-        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "0.4")
-        with pytest.raises(ConfigError, match=f"needs 11 plus fees on chain {HUB}, .* holds 10;"):
-            await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "1")
-        await trio.to_thread.run_sync(run_async, fund_senders, operator.home, "1")
-        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "7.9", "1")
-        joined = await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "2.5")
-        assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
-        assert joined["competes"] is True
-        assert joined["admin"].lower() == "0x" + admin.hex()
-        check = partial(trio.to_thread.run_sync, run_async, check_posted, operator.home)
-        with pytest.raises(ConfigError, match=f"its admin is {joined['admin']}"):
-            await check("0x" + "11" * 20, "2.5")
-        for amount in ("2.5", "4"):
-            await check(joined["admin"], amount)
-            assert ("--bond is ignored" in capsys.readouterr().err) == (amount == "4")
-        posted = await operator.invoke("post", "--amount", "0.5")
-        assert posted["bond_wei"] == 3 * ETHER
-        key = ("--admin-key", str(operator.admin))
-        assert "reverted" in await operator.refused("unjail", *key)
-        left = await operator.invoke("leave", *key)
-        assert (left["status"], left["competes"]) == ("leaving", False)
-        payee = "0x" + keccak(b"payee")[:20].hex()
-        assert "is unbonding until 2" in await operator.refused("withdraw", *key, "--to", payee)
-        assert "already unbonding" in await operator.refused("leave", *key)
-        await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
-        await anvil.mine()
-        gone = await operator.invoke("withdraw", *key, "--to", payee)
-        assert (gone["status"], gone["bond_wei"]) == ("none", 0)
-        assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 3 * ETHER
-        for repeated in (("withdraw", "--to", payee), ("leave",), ("unjail",)):
-            assert "already withdrawn" in await operator.refused(*repeated, *key)
-        assert "reverted" in await operator.refused("claim", "--to", payee)
+        yield operator
+
+
+async def test_a_bond_is_posted_and_withdrawn(operator: Operator, capsys) -> None:
+    anvil = operator.anvil
+    assert (await operator.invoke("status"))["status"] == "none"
+    assert "below the minimum of 1" in str((await operator.register("0.5", code=1)).exception)
+    too_large = str((await operator.register("11", code=1)).exception)
+    assert f"send more of the native token to 0x{operator.made.address.hex()}" in too_large
+    await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "0.4")
+    with pytest.raises(ConfigError, match=f"needs 11 plus fees on chain {HUB}, .* holds 10;"):
+        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "1")
+    await trio.to_thread.run_sync(run_async, fund_senders, operator.home, "1")
+    await trio.to_thread.run_sync(run_async, check_funds, operator.home, "7.9", "1")
+    joined = await operator.register("2.5")
+    assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
+    assert joined["competes"] is True
+    assert joined["admin"].lower() == "0x" + address_of(anvil.key(3)).hex()
+    check = partial(trio.to_thread.run_sync, run_async, check_posted, operator.home)
+    with pytest.raises(ConfigError, match=f"its admin is {joined['admin']}"):
+        await check("0x" + "11" * 20, "2.5")
+    for amount in ("2.5", "4"):
+        await check(joined["admin"], amount)
+        assert ("--bond is ignored" in capsys.readouterr().err) == (amount == "4")
+    posted = await operator.invoke("post", "--amount", "0.5")
+    assert posted["bond_wei"] == 3 * ETHER
+    key = ("--admin-key", str(operator.admin))
+    assert "reverted" in await operator.refused("unjail", *key)
+    left = await operator.invoke("leave", *key)
+    assert (left["status"], left["competes"]) == ("leaving", False)
+    payee = "0x" + keccak(b"payee")[:20].hex()
+    assert "is unbonding until 2" in await operator.refused("withdraw", *key, "--to", payee)
+    assert "already unbonding" in await operator.refused("leave", *key)
+    await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
+    await anvil.mine()
+    gone = await operator.invoke("withdraw", *key, "--to", payee)
+    assert (gone["status"], gone["bond_wei"]) == ("none", 0)
+    assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 3 * ETHER
+    for repeated in (("withdraw", "--to", payee), ("leave",), ("unjail",)):
+        assert "already withdrawn" in await operator.refused(*repeated, *key)
+    assert "reverted" in await operator.refused("claim", "--to", payee)
 
 
 async def lock_as_outsider(anvil, hub, keeper, task, *, is_hidden):
@@ -155,106 +163,82 @@ async def lock_as_outsider(anvil, hub, keeper, task, *, is_hidden):
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])
-async def test_an_outsiders_locks_do_not_keep_a_bond(anvil_binary, tmp_path, is_hidden):
-    async with chain_of(anvil_binary, HUB) as anvil:
-        spec = await deployed(anvil)
-        await install_committee(
-            {HUB: BatchSender(anvil.rpc, HUB, anvil.key(0))},
-            spec.chains,
-            epoch=1,
-            group_key=int.from_bytes(GROUP.public_key.format()[1:]),
-            config=b"\x01" * 32,
-            members=members(),
-        )
-        operator = Operator(anvil, tmp_path, spec)
-        keeper = operator.made.address
-        await anvil.rpc.call("anvil_setBalance", ["0x" + keeper.hex(), hex(10 * ETHER)])
-        admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
-        await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "2")
-        await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"1"), is_hidden=False)
-        await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"2"), is_hidden=is_hidden)
-        block = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
-        key, payee = ("--admin-key", str(operator.admin)), "0x" + keccak(b"payee")[:20].hex()
-        assert (await operator.invoke("leave", *key))["locked_wei"] == ETHER // 5
-        withdraw = ["withdraw", *key, "--to", payee]
-        assert "is unbonding until" in await operator.refused(*withdraw)
-        await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
-        await anvil.mine()
-        if is_hidden:
-            refusal = await operator.refused(*withdraw)
-            assert "0.1 of the bond" in refusal
-            assert block["transactions"][0] in refusal
-            withdraw += ["--unlock", keccak(b"2").hex()]
-        assert (await operator.invoke(*withdraw))["status"] == "none"
-        assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 2 * ETHER
+async def test_an_outsiders_locks_do_not_keep_a_bond(operator, is_hidden):
+    anvil, spec = operator.anvil, operator.spec
+    await install_committee(
+        {HUB: BatchSender(anvil.rpc, HUB, anvil.key(0))},
+        spec.chains,
+        epoch=1,
+        group_key=int.from_bytes(GROUP.public_key.format()[1:]),
+        config=b"\x01" * 32,
+        members=members(),
+    )
+    keeper = operator.made.address
+    await operator.register("2")
+    await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"1"), is_hidden=False)
+    await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"2"), is_hidden=is_hidden)
+    block = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
+    key, payee = ("--admin-key", str(operator.admin)), "0x" + keccak(b"payee")[:20].hex()
+    assert (await operator.invoke("leave", *key))["locked_wei"] == ETHER // 5
+    withdraw = ["withdraw", *key, "--to", payee]
+    assert "is unbonding until" in await operator.refused(*withdraw)
+    await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
+    await anvil.mine()
+    if is_hidden:
+        refusal = await operator.refused(*withdraw)
+        assert "0.1 of the bond" in refusal
+        assert block["transactions"][0] in refusal
+        withdraw += ["--unlock", keccak(b"2").hex()]
+    assert (await operator.invoke(*withdraw))["status"] == "none"
+    assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 2 * ETHER
 
 
-async def test_a_pending_transaction_is_not_sent_twice(
-    anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_pending_transaction_is_not_sent_twice(operator: Operator, monkeypatch) -> None:
     """A command that is repeated on a slow chain posts the bond once."""
-    async with chain_of(anvil_binary, HUB) as anvil:
-        operator = Operator(anvil, tmp_path, await deployed(anvil))
-        await anvil.rpc.call(
-            "anvil_setBalance", ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
-        )
-        admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
-        await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "1")
-        await anvil.rpc.call("evm_setAutomine", [False])
-        monkeypatch.setattr(session_sender, "WAIT_S", 0.5)
-        for _ in range(2):
-            output = await operator.refused("post", "--amount", "2")
-            assert "not mined in" in output
-            assert "nothing is sent twice" in output
-        monkeypatch.undo()
-        await anvil.rpc.call("evm_setAutomine", [True])
-        await anvil.mine()
-        assert (await operator.invoke("post", "--amount", "2"))["bond_wei"] == 3 * ETHER
-        assert (await operator.invoke("post", "--amount", "2"))["bond_wei"] == 5 * ETHER, (
-            "another one"
-        )
+    anvil = operator.anvil
+    await operator.register("1", admin=4)
+    await anvil.rpc.call("evm_setAutomine", [False])
+    monkeypatch.setattr(session_sender, "WAIT_S", 0.5)
+    for _ in range(2):
+        output = await operator.refused("post", "--amount", "2")
+        assert "not mined in" in output
+        assert "nothing is sent twice" in output
+    monkeypatch.undo()
+    await anvil.rpc.call("evm_setAutomine", [True])
+    await anvil.mine()
+    assert (await operator.invoke("post", "--amount", "2"))["bond_wei"] == 3 * ETHER
+    assert (await operator.invoke("post", "--amount", "2"))["bond_wei"] == 5 * ETHER, "another one"
 
 
-async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Path) -> None:
-    async with chain_of(anvil_binary, HUB) as anvil:
-        spec = await deployed(anvil)
-        operator = Operator(anvil, tmp_path, spec)
-        funds = ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
-        await anvil.rpc.call("anvil_setBalance", funds)
-        admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
-        await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "1")
-        outsider = ("--admin-key", str(operator.admin))
-        assert "reverted" in await operator.refused("leave", *outsider)
-        bonds = spec.chain(HUB).contract("Bonds")
-        leave = encode_call("Bonds", "leave", operator.made.address)
-        await BatchSender(anvil.rpc, HUB, anvil.key(4)).send(BatchCall(bonds, leave))
-        assert (await operator.invoke("status"))["status"] == "leaving"
+async def test_only_the_admin_takes_a_bond_out(operator: Operator) -> None:
+    anvil, spec = operator.anvil, operator.spec
+    await operator.register("1", admin=4)
+    outsider = ("--admin-key", str(operator.admin))
+    assert "reverted" in await operator.refused("leave", *outsider)
+    bonds = spec.chain(HUB).contract("Bonds")
+    leave = encode_call("Bonds", "leave", operator.made.address)
+    await BatchSender(anvil.rpc, HUB, anvil.key(4)).send(BatchCall(bonds, leave))
+    assert (await operator.invoke("status"))["status"] == "leaving"
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("withdraw", "--to", "0x12", "--admin-key", "{key}"), "not an address"),
-        (
-            ("withdraw", "--to", "0x" + "00" * 20, "--admin-key", "{key}"),
-            "zero address is not allowed",
-        ),
-        (
-            ("withdraw", "--to", "0x" + "11" * 20, "--admin-key", "{key}", "--unlock", "0x12"),
-            "not 32 bytes",
-        ),
-        (("claim", "--to", "nobody"), "not an address"),
-        (("register", "--admin", "0x1", "--amount", "1"), "not an address"),
-        (("register", "--admin", "0x" + "11" * 20, "--amount", "NaN"), "not a valid amount"),
-        (("post", "--amount", "Infinity"), "not a valid amount"),
-        (("post", "--amount", "-1"), "not a valid amount"),
+        ("withdraw --to 0x12 --admin-key {key}", "not an address"),
+        (f"withdraw --to 0x{'00' * 20} --admin-key {{key}}", "zero address is not allowed"),
+        (f"withdraw --to 0x{'11' * 20} --admin-key {{key}} --unlock 0x12", "not 32 bytes"),
+        ("claim --to nobody", "not an address"),
+        ("register --admin 0x1 --amount 1", "not an address"),
+        (f"register --admin 0x{'11' * 20} --amount NaN", "not a valid amount"),
+        ("post --amount Infinity", "not a valid amount"),
+        ("post --amount -1", "not a valid amount"),
     ],
 )
 def test_a_wrong_argument_is_named_before_anything_is_sent(
-    words: tuple[str, ...], said: str, tmp_path: Path
+    words: str, said: str, tmp_path: Path
 ) -> None:
     (tmp_path / "key").write_text("11" * 32)
-    arguments = [template.format(key=tmp_path / "key") for template in words]
+    arguments = [template.format(key=tmp_path / "key") for template in words.split()]
     result = CliRunner().invoke(app, ["network", "bond", *arguments, "--home", str(tmp_path)])
     assert result.exit_code != 0
     assert said in str(result.exception) or said in result.output

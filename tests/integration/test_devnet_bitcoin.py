@@ -4,22 +4,21 @@ from pathlib import Path
 
 import pytest
 
-from keeper.common.errors import FlowkeeperError
-from keeper.devnet.chains import ensure_anvil
 from tests.integration import test_devnet_scenarios as scenarios
 from tests.support.bitcoin.vault import require_litecoind
 
-pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
+pytestmark = [
+    pytest.mark.anvil,
+    pytest.mark.libp2p,
+    pytest.mark.usefixtures("anvil_binary"),
+    pytest.mark.long,
+]
 
 
 def test_bitcoin_secures_a_position_pays_its_loss_and_is_withdrawn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require_litecoind()
-    try:
-        ensure_anvil(Path.home() / ".cache" / "flowkeeper")
-    except FlowkeeperError as error:
-        pytest.skip(f"no anvil: {error}")
     monkeypatch.setattr(scenarios, "LIMIT_S", 900)
     status, report = scenarios.up(tmp_path / "net", "--scenario", "bitcoin")
     assert (status, report["failed"]) == (0, [])

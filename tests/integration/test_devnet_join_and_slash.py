@@ -19,16 +19,16 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 
 from keeper.chain.http import HttpRpc
-from keeper.common.errors import FlowkeeperError
-from keeper.contracts import decode_result, encode_call
+from keeper.contracts import encode_call
 from keeper.contracts.records.bonds import SLASHED_TOPIC, BondStatus
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import ensure_anvil, mnemonic_key
+from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.control import Control, read
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.traders import FIRST_ACCOUNT
 from keeper.flows.standing.margin_table import MIN_OWNERS
+from keeper.network.deploy.contract_calls import view
 from keeper.settings import keys, network
 from keeper.transactions.calls import BatchCall
 from keeper.web.client import get_json
@@ -40,7 +40,7 @@ from p2p.types import Committee, Kind, Member, Vote
 from p2p.wire import encode
 from tests.support.shared_data import ROOT
 
-pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.usefixtures("anvil_binary")]
 UP_S = 600
 DEPOSIT = 2_000 * 10**6
 AHEAD = 4  # the conflicting votes are this many views ahead, so they are still open on arrival
@@ -49,10 +49,6 @@ AHEAD = 4  # the conflicting votes are this many views ahead, so they are still 
 @contextmanager
 def kept_devnet(folder: Path) -> Iterator[tuple[Control, dict[str, Any]]]:
     """Play the scenario `quorum-lost`, and yield its running devnet and its report."""
-    try:
-        ensure_anvil(Path.home() / ".cache" / "flowkeeper")
-    except FlowkeeperError as error:
-        pytest.skip(f"no anvil: {error}")
     log, report = folder.with_suffix(".out"), folder.with_suffix(".json")
     command = ["devnet", "up", "--json", "--scenario", "quorum-lost", "--keep"]
     command += ["--report", str(report), "--dir"]
@@ -196,21 +192,16 @@ async def wait_until_seated(control: Control) -> None:
     spec = network.load(control.folder / "network.json")
     for chain in spec.chains:
         rpc, contract = HttpRpc(control.chains[str(chain.id)]), chain.contract("Committee")
-        assert contract is not None
-        call = {
-            "to": "0x" + contract.hex(),
-            "data": "0x" + encode_call("Committee", "current").hex(),
-        }
-        assert int(await rpc.call("eth_call", [call, "latest"]), 16) == 2
+        assert await view(rpc, "Committee", contract, "current") == 2
         await rpc.aclose()
 
 
-def vote(committee: Committee, signer: EcdsaSigner, view: int, digest: bytes) -> Vote:
+def vote(committee: Committee, signer: EcdsaSigner, number: int, digest: bytes) -> Vote:
     """Return a signed notarize vote."""
     me = committee.index_of(signer.address)
     assert me is not None
-    signature = signer.sign(vote_hash(committee, Kind.NOTARIZE, view, digest))
-    return Vote(committee.epoch, Kind.NOTARIZE, view, digest, me, signature)
+    signature = signer.sign(vote_hash(committee, Kind.NOTARIZE, number, digest))
+    return Vote(committee.epoch, Kind.NOTARIZE, number, digest, me, signature)
 
 
 async def slashes_a_byzantine_member(control: Control) -> None:
@@ -241,12 +232,7 @@ async def slashes_a_byzantine_member(control: Control) -> None:
         for n in (1, 2):
             lie = vote(committee, signer, status["view"] + AHEAD, bytes([n]) * 32)
             p2p.broadcast(bytes((Channel.CONSENSUS,)) + encode(lie))
-        call = {
-            "to": "0x" + bonds.hex(),
-            "data": "0x" + encode_call("Bonds", "stake", byzantine.address).hex(),
-        }
-        raw = bytes.fromhex((await rpc.call("eth_call", [call, "latest"]))[2:])
-        ((amount, _, _, _, state),) = decode_result("Bonds", "stake", raw)
+        amount, *_, state = await view(rpc, "Bonds", bonds, "stake", byzantine.address)
         return bool(state == BondStatus.TOMBSTONED and amount == 0)
 
     async def linked() -> bool:

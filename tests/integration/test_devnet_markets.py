@@ -5,11 +5,9 @@ from pathlib import Path
 import pytest
 
 from keeper.common.errors import LocalError
-from tests.support.anvil import anvil_binary
 from tests.support.protocols.lending import ETHER, USD, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 
 
 async def test_an_unhealthy_borrower_is_liquidated_and_the_collateral_sold(

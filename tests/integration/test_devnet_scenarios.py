@@ -15,15 +15,13 @@ from typing import Any
 
 import pytest
 
-from keeper.common.errors import FlowkeeperError
-from keeper.devnet.chains import ensure_anvil
 from keeper.settings.rules import RULE_SET
 from keeper.web.client import request
 from tests.support import preloaded
 from tests.support.shared_data import ROOT, shared_path
 from tests.support.shell import Shell
 
-pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.usefixtures("anvil_binary")]
 LIMIT_S = 600
 MARK = "DEVNET_OF_TEST"
 """A variable that a devnet's processes inherit. Its value is the devnet's folder."""
@@ -32,14 +30,6 @@ on_both_clocks = pytest.mark.parametrize(
     "program",
     [pytest.param(VIRTUAL, id="virtual"), pytest.param(REAL, id="real", marks=pytest.mark.long)],
 )
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _anvil() -> None:
-    try:
-        ensure_anvil(Path.home() / ".cache" / "flowkeeper")
-    except FlowkeeperError as error:
-        pytest.skip(f"no anvil: {error}")
 
 
 def up(
@@ -60,6 +50,14 @@ def up(
     last = json.loads(lines[-1])
     assert "report" in last, done.stderr + "\n".join(lines[-5:])
     return done.returncode, last["report"]
+
+
+def passed(tmp_path: Path, *arguments: str, program: str = REAL) -> dict[str, Any]:
+    """Return the report of a devnet whose assertions all hold, and that leaves no process."""
+    status, report = up(tmp_path / "net", *arguments, program=program)
+    assert (status, report["failed"]) == (0, [])
+    assert left_behind(tmp_path / "net") == []
+    return report
 
 
 def left_behind(folder: Path) -> list[str]:
@@ -119,10 +117,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
 
 @pytest.mark.long
 def test_the_liquidations_succeed_behind_rpc_providers(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--rpc-profile", "mainnet", "--faster", "300")
-    check_liquidations(report)
-    assert status == 0
-    assert left_behind(tmp_path / "net") == []
+    check_liquidations(passed(tmp_path, "--rpc-profile", "mainnet", "--faster", "300"))
 
 
 def check_liquidations(report: dict[str, Any]) -> None:
@@ -136,37 +131,30 @@ def check_liquidations(report: dict[str, Any]) -> None:
 
 @pytest.mark.long
 def test_without_a_shock_nothing_is_liquidated_under_another_seed(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "calm", "--seed", "2", "--traders", "20")
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "calm", "--seed", "2", "--traders", "20")
     assert report["tasks_executed"] == report["liquidatable"] == 0
 
 
 @pytest.mark.long
 def test_seven_keepers_under_a_third_seed(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "-n", "7", "--seed", "3", "--traders", "30")
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "-n", "7", "--seed", "3", "--traders", "30")
     assert report["keepers"] == 7
     assert report["liquidated"] == report["liquidatable"] > 0
 
 
 @on_both_clocks
 def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path, program: str) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "flows", "--tick", "1s", program=program)
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "flows", "--tick", "1s", program=program)
     assert [route["makers"] for route in report["routes"]] == [["near"], ["over", "on"], ["far"]]
     assert report["liquidated"] == ["twin"]
     assert report["order"]["delivered"] == 1
-    assert left_behind(tmp_path / "net") == []
 
 
 @on_both_clocks
 def test_a_standalone_keeper_saves_an_account_and_earns_behind_providers(
     tmp_path: Path, program: str
 ) -> None:
-    status, report = up(
-        tmp_path / "net", "--scenario", "guard", "--rpc-profile", "mainnet", program=program
-    )
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "guard", "--rpc-profile", "mainnet", program=program)
     assert (report["guarded_saved"], report["guarded_liquidated"]) == (1, 0)
     assert report["unguarded_liquidated"] > 0
     assert report["profit_realised"] > 0
@@ -180,8 +168,7 @@ def test_answers_to_margin_calls_count_before_they_are_final(tmp_path: Path, pro
     else:
         prices, size = shared_path("data/coinbase_ETH_USD_2024-08-05.jsonl.xz"), ["--finality=2m"]
     arguments = "--scenario=trader", f"--prices={prices}", *size
-    status, report = up(tmp_path / "net", *arguments, program=program)
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, *arguments, program=program)
     assert report["answered"] == 4 * report["passive_liquidated"] == 2 * report["traders"] // 3
     assert report["stops_filled"] == report["stops_reached"] == report["traders"] // 6
     assert report["answered_too_late"] < report["answered"]
@@ -192,33 +179,26 @@ def test_a_guarded_loan_survives_a_crash_night_and_its_twin_does_not(
     tmp_path: Path, program: str
 ) -> None:
     prices = shared_path("data/coinbase_ETH_USD_2024-08-05.jsonl.xz")
-    status, report = up(
-        tmp_path / "net", "--scenario", "crash-night", "--prices", str(prices), program=program
-    )
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "crash-night", "--prices", str(prices), program=program)
     assert (report["guarded_liquidated"], report["unguarded_liquidated"]) == (0, 1)
     assert 0 < report["false_green_s"] <= 30
     assert report["transfers"] > 0
-    assert left_behind(tmp_path / "net") == []
 
 
 @on_both_clocks
 def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(
     tmp_path: Path, program: str
 ) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "protect", program=program)
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "protect", program=program)
     assert (report["guarded_liquidated"], report["unguarded_liquidated"]) == (0, 1)
     assert (report["keeper_custody_usd"], report["repaid_twice"]) == (0, 0)
     assert (report["keepers_killed"], report["transfers"]) == (1, 1)
     assert report["keeper_fees_usd"] > 0
-    assert left_behind(tmp_path / "net") == []
 
 
 @pytest.mark.long
 def test_an_upgrade_preserves_every_position_and_balance(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "upgrade")
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "upgrade")
     assert (report["rule_sets"], report["keepers_upgraded"]) == ([7, RULE_SET], 4)
     assert report["split_views_per_s"] <= 1
     assert (report["positions_kept"], report["positions_changed"]) == (61, 0)
@@ -228,17 +208,14 @@ def test_an_upgrade_preserves_every_position_and_balance(tmp_path: Path) -> None
     assert report["equities_while_moving"] == 1
     assert report["liquidated"] == report["claims_paid"] > 0
     assert report["withdrawn_uusd"]["got"] > 0
-    assert left_behind(tmp_path / "net") == []
 
 
 @pytest.mark.long
 def test_a_basis_stays_neutral_and_its_twin_without_the_policy_is_liquidated(
     tmp_path: Path,
 ) -> None:
-    status, report = up(tmp_path / "net", "--scenario", "neutral")
-    assert (status, report["failed"]) == (0, [])
+    report = passed(tmp_path, "--scenario", "neutral")
     assert report["inside_ppm"] >= 990_000
     assert report["views"] > 100
     assert report["liquidated"] == ["twin"]
     assert report["most_open_usd"]["twin"] > 2 * report["most_open_usd"]["keeper"]
-    assert left_behind(tmp_path / "net") == []

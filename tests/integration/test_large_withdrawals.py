@@ -20,7 +20,6 @@ from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents import withdrawal_parts
 from keeper.trader.vault import balances as vault
 from tests.support import trader_chains
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
     KEY,
@@ -31,7 +30,6 @@ from tests.support.trader_chains import (
     running_chains,
 )
 
-__all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil
 PAYEE = "0x" + "22" * 20
 HOUR_S, EXIT_S = 3_600, 120

@@ -16,7 +16,6 @@ from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.records.committee import committee_of
-from keeper.contracts.records.events import unsigned
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy import deployment
@@ -347,12 +346,8 @@ async def test_a_network_is_deployed_from_one_file(
         ]
         assert spec.chain(spec.hub).contract("Bonds")
         perps = spec.chain(VENUE).contract("Perps")
-        call = {
-            "to": f"0x{perps.hex()}",
-            "data": f"0x{encode_call('Perps', 'market', symbol('ETH-USD')).hex()}",
-        }
-        market = bytes.fromhex((await venue.rpc.call("eth_call", [call, "latest"]))[2:])
-        assert unsigned(market, 9) == 25_000 * 10**8  # the skew scale: $100 million of ether
+        market = await view(venue.rpc, "Perps", perps, "market", symbol("ETH-USD"))
+        assert market[9] == 25_000 * 10**8  # the skew scale: $100 million of ether
         assert Parameters.decode(spec.parameters).competition.bond_per_unit == 250_000_000
         assert [feed.heartbeat_s for feed in spec.chain(VENUE).feeds] == [3_600, 86_400, 86_400]
         assert [feed.market for feed in spec.chain(VENUE).feeds] == [

@@ -31,12 +31,11 @@ from p2p.port import Topic
 from policies.records.auction import OwnBids
 from policies.records.format import Decided, Entry, Viewed
 from policies.sandbox.process import PolicySpec
-from tests.support.anvil import CACHE, anvil_binary, chain_of
+from tests.support.anvil import CACHE, chain_of
 from tests.support.policies.network import ETH, HUB, PRICE, VENUE, deploy, open_positions
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
-__all__ = ["anvil_binary"]
 
 
 @dataclass

@@ -44,6 +44,10 @@ def run(*arguments: str, status: int = 0) -> Any:
     return json.loads(done.stdout)
 
 
+def error_of(*arguments: str) -> str:
+    return str(CliRunner().invoke(app, arguments).exception)
+
+
 @pytest.fixture(scope="module")
 def record(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("record")
@@ -221,8 +225,7 @@ def test_a_records_tasks_are_listed_and_described(
     assert f"View 1: liquidation bid {act.price / 10**6:,.2f} USD: {act.why}" in flattened
     assert "succeeded with 9 gas" in flattened
     for arguments in (["tasks"], ["explain", "0"], ["replay"], ["shadow", "liquidation"]):
-        done = CliRunner().invoke(app, [*arguments, str(record)])
-        assert "holds prices, not a node's decisions" in str(done.exception)
+        assert "holds prices, not a node's decisions" in error_of(*arguments, str(record))
 
 
 def test_a_view_is_printed_as_a_policy_sees_it(record: Path) -> None:
@@ -242,34 +245,24 @@ def test_a_nodes_record_is_backtested_against_its_recorded_bids(
     assert run(*arguments) == report, "equal inputs give an equal report"
     liquidation, idle = report["policies"]
     assert report["settings"] is None
-    assert (
-        liquidation["ticks"],
-        liquidation["tasks"],
-        liquidation["executed"],
-        liquidation["lost"],
-    ) == (5, 15, 1, 0)
+    assert [liquidation[key] for key in ("ticks", "tasks", "executed", "lost")] == [5, 15, 1, 0]
     assert liquidation["paid"] == node_record[1].price - 1
     assert liquidation["net"] == liquidation["gross"] - liquidation["paid"] > 0
     assert (idle["executed"], idle["lost"], idle["net"]) == (0, 1, 0)
     assert 0 < liquidation["regret"] < idle["regret"]
     assert "5 views of a node" in page.read_text()
-    done = CliRunner().invoke(app, ["backtest", str(node_record[0]), "--venue", "aave"])
-    assert "no views of venue 'aave'" in str(done.exception)
+    assert "no views of venue 'aave'" in error_of(
+        "backtest", str(node_record[0]), "--venue", "aave"
+    )
 
 
 def test_explain_asks_for_more_digits(node_record: tuple[Path, Act]) -> None:
-    done = CliRunner().invoke(app, ["explain", "", str(node_record[0])])
-    assert "more of its digits" in str(done.exception)
+    assert "more of its digits" in error_of("explain", "", str(node_record[0]))
 
 
 def test_shadow_compares_with_the_winner(node_record: tuple[Path, Act]) -> None:
     comparison = run("shadow", "liquidation", str(node_record[0]))
-    assert (
-        comparison["views"],
-        comparison["awarded"],
-        comparison["would_win"],
-        comparison["unseen"],
-    ) == (5, 2, 1, 1)
+    assert [comparison[key] for key in ("views", "awarded", "would_win", "unseen")] == [5, 2, 1, 1]
 
 
 def home_of(folder: Path, mode: str) -> Path:
@@ -290,10 +283,10 @@ def home_of(folder: Path, mode: str) -> Path:
 def test_promote_raises_the_mode_one_step_at_a_time(tmp_path: Path) -> None:
     home = home_of(tmp_path / "home", "off")
     before = (home / "keeper.toml").read_text()
-    done = CliRunner().invoke(app, ["promote", "pacing", "--home", str(home), "--to", "dry"])
-    assert "skips shadow" in str(done.exception)
-    done = CliRunner().invoke(app, ["promote", "observer", "--home", str(home), "--to", "shadow"])
-    assert "which no keeper runs" in str(done.exception)
+    assert "skips shadow" in error_of("promote", "pacing", "--home", str(home), "--to", "dry")
+    assert "which no keeper runs" in error_of(
+        "promote", "observer", "--home", str(home), "--to", "shadow"
+    )
     assert (home / "keeper.toml").read_text() == before
     for mode in ("shadow", "dry", "live"):
         promotion = run("promote", "pacing", "--home", str(home), "--to", mode)
@@ -322,19 +315,18 @@ def test_a_policy_that_fails_its_checks_stays_in_shadow_mode(
         "        return [Skip(t.task, str(next(COUNT))) for t in view.tasks], state\n"
     )
     arguments = ["promote", f"{bad}:Bad", "--home", str(home), "--to"]
-    done = CliRunner().invoke(app, [*arguments, "dry"])
-    assert "never ran here" in str(done.exception)
+    assert "never ran here" in error_of(*arguments, "dry")
     monkeypatch.chdir(tmp_path)
     assert run("promote", "bad.py:Bad", "--home", str(home))["policy"] == f"{bad}:Bad"
-    done = CliRunner().invoke(app, [*arguments, "dry"])
-    assert "does not pass its checks" in str(done.exception)
+    assert "does not pass its checks" in error_of(*arguments, "dry")
     assert configs.load(home).node.mode == "shadow"
 
 
 def test_a_new_policy_begins_in_shadow_mode(tmp_path: Path) -> None:
     home = home_of(tmp_path / "home", "live")
-    done = CliRunner().invoke(app, ["promote", "liquidation", "--home", str(home), "--to", "live"])
-    assert "liquidation never ran here" in str(done.exception)
+    assert "liquidation never ran here" in error_of(
+        "promote", "liquidation", "--home", str(home), "--to", "live"
+    )
     assert configs.load(home).node.mode == "live"
     promotion = run("promote", "liquidation", "--home", str(home))
     assert (promotion["was"], promotion["mode"]) == ("live", "shadow")
@@ -344,6 +336,5 @@ def test_a_new_policy_begins_in_shadow_mode(tmp_path: Path) -> None:
 
 
 def test_an_unknown_name_lists_the_known_ones() -> None:
-    done = CliRunner().invoke(app, ["check", "nobody"])
-    assert "liquidation" in str(done.exception)
+    assert "liquidation" in error_of("check", "nobody")
     assert PolicySpec("x", "y").hash_seed == 0

@@ -18,14 +18,12 @@ from keeper.transactions.request import Status, TaskOutcome
 from policies import api
 from policies.records.format import Decided, Entry
 from policies.sandbox.process import PolicySpec
-from tests.support.anvil import anvil_binary
 from tests.support.policies.network import ETH, PRICE, USD, VENUE
 from tests.support.policies.own_positions import Holdings, OwnKeeper, keeper_with
 from tests.support.policies.scripted_policy import ScriptedPolicy, complete_round
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
-__all__ = ["anvil_binary"]
 
 
 async def test_an_own_position_is_reduced_once_before_it_is_liquidatable(

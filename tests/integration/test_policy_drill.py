@@ -27,7 +27,7 @@ from keeper.snapshot.derive import EpochSetting, Snapshot, genesis
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import TaskOutcome, TransactionRequest
 from policies.sandbox.process import PolicySpec
-from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
+from tests.support.anvil import CACHE, chain_of, transaction_count
 from tests.support.policies.network import (
     HUB,
     PRICE,
@@ -38,7 +38,6 @@ from tests.support.policies.network import (
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
-__all__ = ["anvil_binary"]
 PEOPLE = 50
 
 

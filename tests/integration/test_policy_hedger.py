@@ -15,12 +15,10 @@ from keeper.network.runners.hedging.runner import Hedger
 from keeper.snapshot.derive import Snapshot
 from policies import api
 from policies.sandbox.process import PolicySpec
-from tests.support.anvil import anvil_binary
 from tests.support.policies.network import ETH, HUB, PRICE, USD, VENUE
 from tests.support.policies.own_positions import Holdings, OwnKeeper, keeper_with, units
 
 pytestmark = [pytest.mark.anvil]
-__all__ = ["anvil_binary"]
 SIDES = {VENUE: 30_000 * USD, HUB: -10_000 * USD}
 """The value of ETH at each venue: a basis that is 20,000 USD long."""
 BAND = 5_000 * USD

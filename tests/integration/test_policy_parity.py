@@ -18,11 +18,10 @@ from policies.records.folder import RecordFolder
 from policies.records.format import Decided, decisions_bytes, entries_in, views_of
 from policies.views import DEFINITIONS
 from tests.integration import test_policy_venues as venues
-from tests.support.anvil import CACHE, anvil_binary
+from tests.support.anvil import CACHE
 from tests.support.scenarios import hedging_policy
 from tests.support.timeouts import fail_after
 
-__all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil
 KINDS = [kind for kind in Kind if kind is not Kind.OBSERVER]
 POLICY = """

@@ -33,7 +33,7 @@ from keeper.venues.settings import open_venue, venues_of
 from policies.api import Act
 from policies.records.format import Decided, Entry, ReceiptEntry, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
-from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
+from tests.support.anvil import CACHE, chain_of, transaction_count
 from tests.support.policies.contracts import (
     LATER,
     MAX_UINT,
@@ -50,7 +50,6 @@ from tests.support.policies.views import plugin
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 CHAIN = ChainId(31777)
 USD = 10**6
 ETHER = 10**18

@@ -15,11 +15,9 @@ from keeper.contracts.order import decode_order
 from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.vault import settler
-from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import page_request
 from tests.support.trader_chains import HUB, KEY, USD, VENUE, reverting, running_chains
 
-__all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil
 PAYEE = "0x" + "22" * 20
 

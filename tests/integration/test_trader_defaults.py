@@ -6,10 +6,10 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from tests.integration.test_trader_positions import ETH, folder, net, sizes
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, USD, VENUE
+from tests.support.trader_venues import client
 
-__all__ = ["anvil_binary", "folder", "net"]
+__all__ = ["client", "folder", "net"]
 pytestmark = pytest.mark.anvil
 
 
@@ -31,8 +31,7 @@ def in_vaults(client):
     return sum(row.deposited for row in client.show().balances)
 
 
-def test_an_account_trades_and_withdraws(net, trade):
-    client, _ = net
+def test_an_account_trades_and_withdraws(client, trade):
     assert trade(f"account credit 500 --chain {VENUE}").exit_code == 0
     assert trade(f"account order ETH-USD 1 --chain {VENUE}").exit_code == 0
     assert sum(sizes(client).values()) == ETH
@@ -44,8 +43,7 @@ def test_an_account_trades_and_withdraws(net, trade):
 
 
 @pytest.mark.parametrize("command", ["deliver", "withdraw"])
-def test_a_transfer_locks_little_more_than_it_delivers(net, trade, command):
-    client, _ = net
+def test_a_transfer_locks_little_more_than_it_delivers(client, trade, command):
     before = in_wallets(client) + in_vaults(client)
     assert trade(f"intent {command} 1000 --chain {VENUE} --yes --no-wait").exit_code == 0
     locked = before - in_wallets(client) - in_vaults(client)

@@ -30,7 +30,6 @@ from keeper.trader.page.exit_plan import exit_notices
 from keeper.trader.page.shared_reads import QUIET_POLLS, SharedConnection
 from keeper.trader.plans.account import AccountPlanner
 from keeper.web import wallet_queue
-from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
 from tests.support.trader_chains import (
     HUB,
@@ -40,23 +39,16 @@ from tests.support.trader_chains import (
     VENUE,
     ApprovingKeeper,
     reverting,
-    running_chains,
 )
 from tests.support.trader_page import PageUser, Relay, entered, running, serving, until
+from tests.support.trader_venues import folder
 
-__all__ = ["anvil_binary"]
+__all__ = ["folder"]
 pytestmark = pytest.mark.anvil
 OWNER = Account.from_key(KEY).address
 DEPOSIT = {"form": "deposit", "amount": "100", "token": "USDC", "chain": str(HUB)}
 ORDER = {"form": "trade", "market": "ETH-USD", "chain": str(VENUE), "side": "long"}
 MARKUP = "<img src=x onerror=alert(1)>"
-
-
-@pytest.fixture(scope="module")
-def folder(anvil_binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("net")
-    with running_chains(anvil_binary, directory, (HUB, VENUE, OTHER_VENUE)):
-        yield directory
 
 
 @pytest.fixture

@@ -25,47 +25,24 @@ from keeper.trader.page.forms import AnyForm
 from keeper.trader.venue.opening_turn import opening_turn
 from tests.integration.test_trader_positions import finalize
 from tests.integration.test_trader_statement import answers, sealed
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
     VENUE,
-    ApprovingKeeper,
-    reverting,
-    running_chains,
 )
+from tests.support.trader_venues import client, folder, keeper, served
 
-__all__ = ["answers", "anvil_binary"]
+__all__ = ["answers", "client", "folder", "keeper"]
 pytestmark = pytest.mark.anvil
 E8 = 10**8
-
-
-@pytest.fixture(scope="module")
-def folder(anvil_binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("net")
-    with running_chains(anvil_binary, directory, (HUB, VENUE, OTHER_VENUE)):
-        yield directory
 
 
 @pytest.fixture
 def net(folder, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    client = Client(folder, KEY, timeout=60)
-    keeper = ApprovingKeeper(folder, client.connection.account)
-    working = []
-
-    def work(_):
-        if not working:  # the keeper's own connection waits for receipts too
-            working.append(True)
-            keeper.work()
-            working.clear()
-
-    monkeypatch.setattr(session, "time", SimpleNamespace(monotonic=time.monotonic, sleep=work))
-    with reverting(client):
-        keeper.fund_pools()
-        client.deposit(5_000, chain=HUB)
-        yield client, keeper
+    with served(folder, Client(folder, KEY, timeout=60), 5_000) as both:
+        yield both
 
 
 def plan(client, side, size):
@@ -81,8 +58,7 @@ def held(client):
     return sum(position.size for position in client.show().positions) / E8
 
 
-def test_an_order_behind_a_pending_one_gets_credit_for_both(net):
-    client, keeper = net
+def test_an_order_behind_a_pending_one_gets_credit_for_both(client, keeper):
     order(client, 2, wait=False)
     (pending,) = client.show().pending
     assert (pending.size, pending.closes, pending.placed_by) == (2 * E8, False, "owner")
@@ -94,8 +70,7 @@ def test_an_order_behind_a_pending_one_gets_credit_for_both(net):
     assert client.show().health_ppm == pytest.approx(preview.health_ppm, rel=0.001)
 
 
-def test_an_order_waits_for_the_pending_one_whatever_the_credit(net):
-    client, _ = net
+def test_an_order_waits_for_the_pending_one_whatever_the_credit(client):
     client.credit(2_000, chain=VENUE)
     for size in (2, 1):
         order(client, size, wait=False)
@@ -105,8 +80,7 @@ def test_an_order_waits_for_the_pending_one_whatever_the_credit(net):
 
 @pytest.mark.parametrize("is_intent", [False, True])
 @pytest.mark.parametrize("first", [1, 2])
-def test_a_close_behind_another_takes_what_that_leaves(net, is_intent, first):
-    client, _ = net
+def test_a_close_behind_another_takes_what_that_leaves(client, is_intent, first):
     order(client, 2)
     intent, _ = plan(client, "close", "100%")
     order(client, first, close=True, wait=False)
@@ -121,8 +95,7 @@ def test_a_close_behind_another_takes_what_that_leaves(net, is_intent, first):
 
 
 @pytest.mark.parametrize("close", [False, True])
-def test_an_order_is_sent_again_if_another_one_comes_first(net, folder, monkeypatch, close):
-    client, _ = net
+def test_an_order_is_sent_again_if_another_one_comes_first(client, folder, monkeypatch, close):
     client.credit(2_000, chain=VENUE)
     order(client, 2)
     send = session.Connection.send
@@ -137,8 +110,7 @@ def test_an_order_is_sent_again_if_another_one_comes_first(net, folder, monkeypa
     assert held(client) == (0.5 if close else 2.5)
 
 
-def test_the_largest_order_leaves_room_for_a_pending_one(net):
-    client, _ = net
+def test_the_largest_order_leaves_room_for_a_pending_one(client):
     alone = plan(client, "long", "max")[1].size
     order(client, 2, wait=False)
     intent, preview = plan(client, "long", "max")
@@ -146,8 +118,7 @@ def test_the_largest_order_leaves_room_for_a_pending_one(net):
     assert client.execute(intent).state == "completed"
 
 
-def test_one_command_at_a_time_sends_an_opening_but_a_close_does_not_wait(net, folder):
-    client, _ = net
+def test_one_command_at_a_time_sends_an_opening_but_a_close_does_not_wait(client, folder):
     order(client, 1)
     with opening_turn(client.connection, VENUE):
         with pytest.raises(StillPendingError, match="another command to send its order"):
@@ -157,8 +128,9 @@ def test_one_command_at_a_time_sends_an_opening_but_a_close_does_not_wait(net, f
 
 
 @pytest.mark.parametrize(("filled", "quote"), [(1, 0), (0, 0), (1, 4_000)])
-def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(net, filled, quote):
-    client, keeper = net
+def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(
+    client, keeper, filled, quote
+):
     if filled:
         order(client, filled)
     order(client, 2, wait=False)
@@ -200,9 +172,8 @@ def waiting_for_credit(monkeypatch, command):
 
 @pytest.mark.parametrize("is_intent", [False, True])
 def test_a_full_close_follows_an_opening_that_waits_for_credit(
-    net, folder, monkeypatch, tmp_path, is_intent
+    client, folder, monkeypatch, tmp_path, is_intent
 ):
-    client, _ = net
     order(client, 1)
 
     def add(progress):
@@ -220,8 +191,9 @@ def test_a_full_close_follows_an_opening_that_waits_for_credit(
     assert (held(client), client.show().pending) == (0, ())
 
 
-def test_a_full_close_fails_if_an_opening_has_begun_since_its_preview(net, folder, monkeypatch):
-    client, keeper = net
+def test_a_full_close_fails_if_an_opening_has_begun_since_its_preview(
+    client, keeper, folder, monkeypatch
+):
     order(client, 1)
     intent, _ = plan(client, "close", "100%")
 
@@ -238,9 +210,8 @@ def test_a_full_close_fails_if_an_opening_has_begun_since_its_preview(net, folde
 @pytest.mark.parametrize("is_intent", [False, True])
 @pytest.mark.parametrize("is_filled", [False, True])
 def test_an_opening_counts_once_between_its_block_and_its_receipt(
-    net, monkeypatch, is_intent, is_filled
+    client, keeper, monkeypatch, is_intent, is_filled
 ):
-    client, keeper = net
     client.credit(2_000, chain=VENUE)
     order(client, 1)
     send, seen = session.Connection.send, []
@@ -262,8 +233,7 @@ def test_an_opening_counts_once_between_its_block_and_its_receipt(
     assert seen == [-E8, -E8]
 
 
-def test_a_close_keeps_the_credit_for_an_unsent_opening(net):
-    client, _ = net
+def test_a_close_keeps_the_credit_for_an_unsent_opening(client):
     order(client, 1)
     with announced(client.connection, VENUE, "ETH-USD", -E8):
         order(client, 1, close=True)
@@ -275,8 +245,7 @@ def test_a_close_keeps_the_credit_for_an_unsent_opening(net):
 @pytest.mark.parametrize(
     ("side", "is_sent"), [("close", True), ("close", False), ("reverse", True)]
 )
-def test_a_close_during_the_first_half_of_a_reversal_is_refused(net, side, is_sent):
-    client, _ = net
+def test_a_close_during_the_first_half_of_a_reversal_is_refused(client, side, is_sent):
     order(client, 1)
     if is_sent:
         order(client, 1, close=True, wait=False)
@@ -286,9 +255,8 @@ def test_a_close_during_the_first_half_of_a_reversal_is_refused(net, side, is_se
 
 
 def test_five_orders_in_a_row_need_three_credits_and_a_fifth_credit_names_its_wait(
-    net, monkeypatch
+    client, keeper, monkeypatch
 ):
-    client, keeper = net
     link = client.connection
     finalize(client, HUB, VENUE, OTHER_VENUE)
     final = {chain.id: link.final_head(chain.id) for chain in link.chains}
@@ -303,8 +271,7 @@ def test_five_orders_in_a_row_need_three_credits_and_a_fifth_credit_names_its_wa
     assert slow.wait_s > usual.wait_s
 
 
-def test_show_gives_the_health_after_an_open_withdrawal(net):
-    client, keeper = net
+def test_show_gives_the_health_after_an_open_withdrawal(client, keeper):
     order(client, 1)
     assert client.show().health_after_requests_ppm is None
     client.withdraw(3_000, chain=HUB, wait=False)
@@ -313,8 +280,7 @@ def test_show_gives_the_health_after_an_open_withdrawal(net):
     assert promised == pytest.approx(client.show().health_ppm, rel=0.01)
 
 
-def test_a_full_close_behind_a_close_that_is_cancelled_leaves_nothing(net):
-    client, keeper = net
+def test_a_full_close_behind_a_close_that_is_cancelled_leaves_nothing(client, keeper):
     order(client, 2)
     order(client, 1, close=True, wait=False, worst=2_950)
     keeper.quotes[VENUE] = 2_900
@@ -322,8 +288,7 @@ def test_a_full_close_behind_a_close_that_is_cancelled_leaves_nothing(net):
     assert held(client) == 0
 
 
-def test_a_reversal_includes_a_pending_addition_and_follows_a_falling_price(net):
-    client, keeper = net
+def test_a_reversal_includes_a_pending_addition_and_follows_a_falling_price(client, keeper):
     order(client, 1)
     order(client, 1, wait=False)
     intent, _ = plan(client, "reverse", "100%")
@@ -332,8 +297,9 @@ def test_a_reversal_includes_a_pending_addition_and_follows_a_falling_price(net)
     assert "holds a short of 2 ETH-USD" in client.execute(intent).detail
 
 
-def test_a_reversal_whose_opening_is_cancelled_says_that_nothing_is_held(net, monkeypatch):
-    client, keeper = net
+def test_a_reversal_whose_opening_is_cancelled_says_that_nothing_is_held(
+    client, keeper, monkeypatch
+):
     order(client, 1)
     intent, work = plan(client, "reverse", "100%")[0], keeper.work
 
@@ -348,8 +314,9 @@ def test_a_reversal_whose_opening_is_cancelled_says_that_nothing_is_held(net, mo
     assert "1 of 2 steps were done, and the account holds no position" in intent.detail
 
 
-def test_an_order_is_not_sent_unless_its_limit_allows_the_bound_after_its_wait(net, monkeypatch):
-    client, keeper = net
+def test_an_order_is_not_sent_unless_its_limit_allows_the_bound_after_its_wait(
+    client, keeper, monkeypatch
+):
     work = keeper.work
     monkeypatch.setattr(keeper, "work", lambda: (keeper.publish(VENUE, 3_004), work()))
     with pytest.raises(RefusedError, match=r"limit too tight.*accept \$3,015.00, which is 0.50 %"):
@@ -361,9 +328,8 @@ def test_an_order_is_not_sent_unless_its_limit_allows_the_bound_after_its_wait(n
 
 
 @pytest.fixture
-def moving(net, folder, tmp_path):
+def moving(client, folder, tmp_path):
     """Return the client once a flow has locked the move of its long to the other venue."""
-    client, _ = net
     order(client, 1)
     client.credit(1_000, chain=OTHER_VENUE)
     leg = {"payer": client.address, "token": "USDC", "market": "ETH-USD", "amount": E8}
@@ -404,8 +370,7 @@ def test_a_close_beside_a_flow_says_that_the_flow_still_opens(moving, folder):
     assert warning in str(client.show().warnings)
 
 
-def test_the_opening_of_a_killed_command_counts_no_longer(net, folder):
-    client, keeper = net
+def test_the_opening_of_a_killed_command_counts_no_longer(client, keeper, folder):
     order(client, 1)
     files = ["--network", str(folder), "--key", str(folder / "key")]
     line = f"trade account order ETH-USD 4 --chain {VENUE}".split()

@@ -30,47 +30,25 @@ from keeper.transactions.sessions import session_sender
 from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.web.server import Server
 from tests.support.alert_receiver import Receiver
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
     USD,
     VENUE,
-    ApprovingKeeper,
-    reverting,
-    running_chains,
 )
+from tests.support.trader_venues import client, folder, keeper, served
 from tests.support.two_market_venue import terms as trigger_terms
 
-__all__ = ["anvil_binary"]
+__all__ = ["client", "folder", "keeper"]
 pytestmark = pytest.mark.anvil
 ETH = 10**8
 
 
-@pytest.fixture(scope="module")
-def folder(anvil_binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("net")
-    with running_chains(anvil_binary, directory, (HUB, VENUE, OTHER_VENUE)):
-        yield directory
-
-
 @pytest.fixture
-def net(folder, tmp_path, monkeypatch):
-    client = Client(folder, KEY, state_dir=tmp_path, timeout=60)
-    keeper, working = ApprovingKeeper(folder, client.connection.account), []
-
-    def work(_):
-        if not working:  # the keeper's own connection waits for receipts too
-            working.append(True)
-            keeper.work()
-            working.clear()
-
-    monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=time.monotonic, sleep=work))
-    with reverting(client):
-        keeper.fund_pools()
-        client.deposit(2_000, chain=HUB)
-        yield client, keeper
+def net(folder, tmp_path):
+    with served(folder, Client(folder, KEY, state_dir=tmp_path, timeout=60), 2_000) as both:
+        yield both
 
 
 def sizes(client):
@@ -82,8 +60,7 @@ def finalize(client, *chains):
         client.connection.request(chain, "anvil_mine", 3, decode=str)
 
 
-def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
-    client, keeper = net
+def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(client, keeper):
     trade = client.order("ETH-USD", 2, chain=VENUE)
     assert (trade.state, trade.size, trade.price_e8) == ("filled", 2 * ETH, 3_000 * ETH)
     assert keeper.credits == [(VENUE, 423_100_000)]  # 5 % + 0.05 % + 2 % of $6,000, and $0.10
@@ -110,8 +87,7 @@ def publish(keeper, dollars):
 
 
 @pytest.mark.parametrize(("is_short", "price"), [(False, 3_070), (True, 2_930)])
-def test_an_opening_is_not_filled_beyond_two_percent_by_default(net, is_short, price):
-    client, keeper = net
+def test_an_opening_is_not_filled_beyond_two_percent_by_default(client, keeper, is_short, price):
     client.order("ETH-USD", 1, chain=VENUE, short=is_short, wait=False)
     keeper.quotes[VENUE] = price
     keeper.work()
@@ -120,8 +96,9 @@ def test_an_opening_is_not_filled_beyond_two_percent_by_default(net, is_short, p
     assert (entry.kind, entry.fee_uusd) == ("cancelled", 100_000 + 10 * price)  # and 0.1 bp
 
 
-def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, monkeypatch):
-    client, keeper = net
+def test_show_has_the_previewed_prices_and_a_history_that_adds_up(
+    client, keeper, folder, monkeypatch
+):
     monkeypatch.setenv("XDG_STATE_HOME", str(client.state_dir))
     assert [event.text for event in client.show().in_flight] == ["2,000 USDC added to the account"]
     assert client.preview("ETH-USD", 20, chain=VENUE).missing_collateral_uusd > 0
@@ -161,8 +138,7 @@ def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, m
     assert ",close,ETH-USD,-0.50000000,2900.00000000,0.825000," in client.history().csv()
 
 
-def test_a_contract_wallet_deposits_only_once_it_exists_on_every_chain(net, folder, tmp_path):
-    client, _ = net
+def test_a_contract_wallet_deposits_only_once_it_exists_on_every_chain(client, folder, tmp_path):
     link, sent = client.connection, Mock(side_effect=KeyboardInterrupt)
 
     def owner(**options):
@@ -192,8 +168,7 @@ def test_a_contract_wallet_deposits_only_once_it_exists_on_every_chain(net, fold
             depositor.deposit(1, chain=chain)
 
 
-def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
-    client, keeper = net
+def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
     publish(keeper, 2_985)
     client.order("ETH-USD", "0.4", chain=VENUE)
@@ -208,8 +183,7 @@ def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
     assert state.venues[0].credit_uusd < 100 * USD
 
 
-def test_the_preview_covers_the_spread_of_an_order_that_gets_no_quote(net):
-    client, keeper = net
+def test_the_preview_covers_the_spread_of_an_order_that_gets_no_quote(client, keeper):
     preview = client.preview("ETH-USD", 2, chain=VENUE)
     client.order("ETH-USD", 2, chain=VENUE, wait=False)
     keeper.price_by_feed(VENUE, 3_000)
@@ -222,8 +196,7 @@ def test_the_preview_covers_the_spread_of_an_order_that_gets_no_quote(net):
 
 
 @pytest.mark.long
-def test_credit_is_requested_again_if_the_price_falls_meanwhile(net, monkeypatch):
-    client, keeper = net
+def test_credit_is_requested_again_if_the_price_falls_meanwhile(client, keeper, monkeypatch):
     client.order("ETH-USD", 2, chain=VENUE)
     work = keeper.work
     monkeypatch.setattr(keeper, "work", lambda: (publish(keeper, 2_850), work()))
@@ -231,8 +204,7 @@ def test_credit_is_requested_again_if_the_price_falls_meanwhile(net, monkeypatch
     assert len(keeper.credits) == 3
 
 
-def test_a_position_is_held_at_the_cheapest_venue(net):
-    client, keeper = net
+def test_a_position_is_held_at_the_cheapest_venue(client, keeper):
     keeper.publish(VENUE, 3_010)
     for size, expected in (
         ("1", {OTHER_VENUE: ETH}),
@@ -249,8 +221,7 @@ def test_a_position_is_held_at_the_cheapest_venue(net):
     assert "worse than the order's limit" in failed.detail
 
 
-def test_protection_spends_its_budget_then_reduces_and_reports_failure(net):
-    client, keeper = net
+def test_protection_spends_its_budget_then_reduces_and_reports_failure(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
     for venue in (VENUE, OTHER_VENUE):
         keeper.publish(venue, 2_700)
@@ -277,8 +248,7 @@ def between_rounds(monkeypatch, *actions):
 
 
 @pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
-def test_a_take_profit_closes_a_short_and_notifies(net, folder, monkeypatch):
-    client, keeper = net
+def test_a_take_profit_closes_a_short_and_notifies(client, keeper, folder, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(client.state_dir))
     client.order("ETH-USD", 2, chain=VENUE, short=True)
     with pytest.raises(ConfigError, match=r"already reached the stop loss of \$2,900"):
@@ -294,8 +264,7 @@ def test_a_take_profit_closes_a_short_and_notifies(net, folder, monkeypatch):
     assert sizes(client) == {}
 
 
-def test_a_stop_loss_closes_while_another_chain_is_down(net, monkeypatch):
-    client, keeper = net
+def test_a_stop_loss_closes_while_another_chain_is_down(client, keeper, monkeypatch):
     client.order("ETH-USD", 2, chain=VENUE)
     endpoints = client.connection.endpoints
     urls = endpoints[HUB]
@@ -314,8 +283,9 @@ def test_a_stop_loss_closes_while_another_chain_is_down(net, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_filled_stop_loss_spares_the_next_position_while_events_are_unread(net, monkeypatch):
-    client, keeper = net
+def test_a_filled_stop_loss_spares_the_next_position_while_events_are_unread(
+    client, keeper, monkeypatch
+):
     client.order("ETH-USD", 2, chain=VENUE)
     plan = client.plan_protection(stop=2_800)
     publish(keeper, 2_790)
@@ -325,8 +295,9 @@ def test_a_filled_stop_loss_spares_the_next_position_while_events_are_unread(net
 
 
 @pytest.mark.parametrize("is_replaced", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_an_interrupted_stop_loss_closes_only_its_own_position(net, monkeypatch, is_replaced):
-    client, keeper = net
+def test_an_interrupted_stop_loss_closes_only_its_own_position(
+    client, keeper, monkeypatch, is_replaced
+):
     client.order("ETH-USD", 2, chain=VENUE)
     plan = client.plan_protection(stop=2_800)
     publish(keeper, 2_790)
@@ -340,8 +311,7 @@ def test_an_interrupted_stop_loss_closes_only_its_own_position(net, monkeypatch,
     assert sizes(client) == ({VENUE: 2 * ETH} if is_replaced else {})
 
 
-def test_a_protection_needs_gas_where_it_would_act(net):
-    client, _ = net
+def test_a_protection_needs_gas_where_it_would_act(client):
     client.order("ETH-USD", 2, chain=VENUE)
     client.connection.request(VENUE, "anvil_setBalance", client.address, "0x1", decode=str)
     plan, cause = client.plan_protection(stop=2_800, duration=0), f"for gas on chain {VENUE}"
@@ -351,8 +321,7 @@ def test_a_protection_needs_gas_where_it_would_act(net):
     assert cause not in str(client.plan_protection("1.5", budget=100))
 
 
-def test_an_order_warns_that_it_needs_the_collateral_of_an_open_withdrawal(net):
-    client, _ = net
+def test_an_order_warns_that_it_needs_the_collateral_of_an_open_withdrawal(client):
     client.withdraw(1_900, chain=HUB, wait=False)
     assert "A WITHDRAWAL IS OPEN" in str(client.preview("ETH-USD", 2, chain=VENUE))
     assert "A WITHDRAWAL IS OPEN" in str(client.plan_position("ETH-USD", 2))
@@ -377,9 +346,8 @@ def test_a_liquidation_during_an_interruption_fails_the_protection(net, monkeypa
 
 @pytest.mark.long
 def test_a_stop_loss_outlasts_a_false_price_a_missing_position_and_an_unfilled_order(
-    net, monkeypatch
+    client, keeper, monkeypatch
 ):
-    client, keeper = net
     empty = protection.read_statement(client.connection)
     client.order("ETH-USD", 2, chain=VENUE)
     true = protection.read_statement(client.connection)
@@ -404,8 +372,7 @@ def test_a_stop_loss_outlasts_a_false_price_a_missing_position_and_an_unfilled_o
 
 
 @pytest.mark.parametrize("terms", [{"stop": 2_800}, {"health": 1.5, "reduce": True}], ids=str)
-def test_a_wrong_feed_on_another_chain_makes_protection_close_nothing(net, terms):
-    client, keeper = net
+def test_a_wrong_feed_on_another_chain_makes_protection_close_nothing(client, keeper, terms):
     client.order("ETH-USD", 2, chain=VENUE)
     intent = client.plan_protection(**terms, duration="1s")
     keeper.publish(VENUE, 3_000)
@@ -417,8 +384,7 @@ def test_a_wrong_feed_on_another_chain_makes_protection_close_nothing(net, terms
         assert "the feeds of ETH-USD disagree: $2,100" in text
 
 
-def test_a_close_at_a_far_worse_feed_needs_a_price_limit(net):
-    client, keeper = net
+def test_a_close_at_a_far_worse_feed_needs_a_price_limit(client, keeper):
     client.order("ETH-USD", 2, chain=VENUE)
     keeper.publish(OTHER_VENUE, 3_000)
     connection = client.connection
@@ -434,8 +400,7 @@ def test_a_close_at_a_far_worse_feed_needs_a_price_limit(net):
     assert sizes(client) == {}
 
 
-def test_a_flow_locks_no_leg_if_a_later_one_would_fail(net, folder, tmp_path, monkeypatch):
-    client, _ = net
+def test_a_flow_locks_no_leg_if_a_later_one_would_fail(client, folder, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     client.credit(500, chain=VENUE)  # for ten minutes
     payer = {"payer": client.address, "token": "USDC"}
@@ -460,8 +425,7 @@ def test_a_flow_locks_no_leg_if_a_later_one_would_fail(net, folder, tmp_path, mo
     assert client.show().balances[0].wallet == 3_000 * USD
 
 
-def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):
-    client, keeper = net
+def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
     client.deposit(500, chain=HUB)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
@@ -487,8 +451,7 @@ def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):
     assert "liquidate the other side" in lines[0]
 
 
-def test_hold_closes_a_hedge_in_rounds_that_keepers_see_as_healthy(net, monkeypatch):
-    client, keeper = net
+def test_hold_closes_a_hedge_in_rounds_that_keepers_see_as_healthy(client, keeper, monkeypatch):
     client.deposit(500, chain=HUB)
     client.order("ETH-USD", 4, chain=VENUE)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
@@ -519,8 +482,7 @@ def test_hold_closes_a_hedge_in_rounds_that_keepers_see_as_healthy(net, monkeypa
     assert healths[-1] is None  # the other side's last close is pending
 
 
-def test_a_credit_stays_while_positions_use_it_and_ends_with_the_last_close(net):
-    client, _ = net
+def test_a_credit_stays_while_positions_use_it_and_ends_with_the_last_close(client):
     client.order("ETH-USD", 2, chain=VENUE)
     assert client.credit(0, chain=VENUE).limit_uusd == 315 * USD  # 5 % of $6,000, and 5 % of that
     venue = client.connection.address(client.connection.chain(VENUE), "Perps")
@@ -567,8 +529,7 @@ def test_a_protection_reports_its_sleep_and_a_stop_that_it_missed(
     assert (ended.state, ended.condition, sizes(client)) == (state, "unconfirmed", {VENUE: 2 * ETH})
 
 
-def test_a_close_counts_only_on_final_deposits_and_trades(net):
-    client, keeper = net
+def test_a_close_counts_only_on_final_deposits_and_trades(client, keeper):
     client.deposit(500, chain=HUB)
     client.order("ETH-USD", 4, chain=VENUE)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
@@ -588,8 +549,7 @@ def test_a_close_counts_only_on_final_deposits_and_trades(net):
     assert "liquidate the other side; wait until" in lines[0]
 
 
-def test_a_realised_loss_counts_while_it_is_not_final(net):
-    client, keeper = net
+def test_a_realised_loss_counts_while_it_is_not_final(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
     for venue in (VENUE, OTHER_VENUE):
         keeper.publish(venue, 2_700)
@@ -601,8 +561,7 @@ def test_a_realised_loss_counts_while_it_is_not_final(net):
 
 
 @pytest.mark.long
-def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net, folder):
-    client, keeper = net
+def test_protection_is_not_confirmed_before_keepers_see_its_deposit(client, keeper, folder):
     spec = client.connection.spec  # keepers count no reports on contracts of version 4
     chains = tuple(replace(chain, version=4) for chain in spec.chains)
     client.connection.spec = replace(spec, chains=chains)
@@ -636,8 +595,9 @@ def prune(monkeypatch):
     monkeypatch.setattr(connection.Connection, "call", pruned)
 
 
-def test_an_endpoint_without_the_final_state_gives_the_same_figures(net, folder, monkeypatch):
-    client, keeper = net
+def test_an_endpoint_without_the_final_state_gives_the_same_figures(
+    client, keeper, folder, monkeypatch
+):
 
     def figures():
         fresh = Client(folder, address=client.address, state_dir=client.state_dir)
@@ -665,8 +625,7 @@ def test_an_endpoint_without_the_final_state_gives_the_same_figures(net, folder,
 
 
 @pytest.mark.long
-def test_an_unreadable_final_state_is_reported(net, monkeypatch):
-    client, _ = net
+def test_an_unreadable_final_state_is_reported(client, monkeypatch):
     client.order("ETH-USD", 2, chain=VENUE)
     client.order("ETH-USD", 1, chain=VENUE, close=True)
 
@@ -682,8 +641,7 @@ def test_an_unreadable_final_state_is_reported(net, monkeypatch):
     assert "keepers see" not in protect()
 
 
-def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):
-    client, _ = net
+def test_protection_does_not_reduce_again_while_its_order_is_not_mined(client, monkeypatch):
     client.order("ETH-USD", 4, chain=VENUE)
     link = client.connection
     link.request(VENUE, "evm_setAutomine", False, decode=str)
@@ -702,9 +660,8 @@ def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monk
 @pytest.mark.parametrize("was_sent", [True, False])
 @pytest.mark.parametrize("action", ["open a long", "request a withdrawal"])
 def test_a_step_that_is_interrupted_at_its_transaction_takes_effect_once(
-    net, monkeypatch, action, was_sent
+    client, monkeypatch, action, was_sent
 ):
-    client, _ = net
     transact, is_trade = connection.Connection._transact, action == "open a long"
 
     def interrupted(link, chain, calls, description):
@@ -782,8 +739,9 @@ def let_pass(client, seconds):
 STALLED = f"an order in ETH-USD on chain {VENUE} waits for its feed's next round"
 
 
-def test_a_close_that_times_out_without_a_quote_names_that_cause(net, folder, monkeypatch):
-    client, keeper = net
+def test_a_close_that_times_out_without_a_quote_names_that_cause(
+    client, keeper, folder, monkeypatch
+):
     client.order("ETH-USD", 2, chain=VENUE)
     pauses = []
     monkeypatch.setattr(keeper, "work", lambda: pauses.append(let_pass(client, 60)))
@@ -794,8 +752,7 @@ def test_a_close_that_times_out_without_a_quote_names_that_cause(net, folder, mo
         closer.order("ETH-USD", 2, chain=VENUE, close=True)
 
 
-def test_protection_deposits_and_warns_while_its_close_is_stalled(net, monkeypatch):
-    client, keeper = net
+def test_protection_deposits_and_warns_while_its_close_is_stalled(client, keeper, monkeypatch):
     client.order("ETH-USD", 2, chain=VENUE)
     intent = client.plan_protection(health=9, budget=100, stop=2_900, duration="1s")
     publish(keeper, 2_850)
@@ -807,8 +764,7 @@ def test_protection_deposits_and_warns_while_its_close_is_stalled(net, monkeypat
     assert client.show().venues[0].pending_orders == 1
 
 
-def test_a_stalled_order_does_not_prevent_a_reduction_at_another_venue(net):
-    client, keeper = net
+def test_a_stalled_order_does_not_prevent_a_reduction_at_another_venue(client, keeper):
     client.order("ETH-USD", "0.1", chain=VENUE)
     client.order("ETH-USD", 2, chain=OTHER_VENUE)
     client.order("ETH-USD", "0.1", chain=VENUE, close=True, wait=False)
@@ -829,8 +785,7 @@ def queue_trigger(client, keeper):
     keeper.fire(VENUE)
 
 
-def test_a_triggers_order_is_shown_as_a_close(net):
-    client, keeper = net
+def test_a_triggers_order_is_shown_as_a_close(client, keeper):
     queue_trigger(client, keeper)
     texts = [one.text for one in client.show().in_flight]
     assert "an unfilled order to close 2 ETH-USD, by the stop loss" in texts
@@ -839,8 +794,7 @@ def test_a_triggers_order_is_shown_as_a_close(net):
     assert (newest.kind, newest.size, newest.fee_uusd) == ("close", -2 * ETH, 3_100_000)
 
 
-def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(net):
-    client, keeper = net
+def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(client, keeper):
     queue_trigger(client, keeper)
     keeper.skip_orders(VENUE)
     keeper.liquidate(VENUE, 2 * ETH)
@@ -850,8 +804,9 @@ def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(net):
 
 
 @pytest.mark.parametrize("filler", ["keepers", "client", "nobody"])
-def test_protection_waits_for_the_close_of_a_stop_that_keepers_fired(net, monkeypatch, filler):
-    client, keeper = net
+def test_protection_waits_for_the_close_of_a_stop_that_keepers_fired(
+    client, keeper, monkeypatch, filler
+):
     client.order("ETH-USD", 2, chain=VENUE, stop=2_900)
     intent = client.plan_protection(stop=2_900, duration="1s")
     for _ in range(2):  # the venue fires after a jump only at its second round

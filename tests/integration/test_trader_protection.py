@@ -35,10 +35,10 @@ from tests.integration.test_trader_statement import (
     with_bitcoin_cut,
 )
 from tests.integration.test_trader_triggers import E8, change, folder, net, run, said, stored
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, VENUE
+from tests.support.trader_venues import client, keeper
 
-__all__ = ["answers", "anvil_binary", "folder", "net", "run", "said"]
+__all__ = ["answers", "client", "folder", "keeper", "net", "run", "said"]
 pytestmark = pytest.mark.anvil
 
 
@@ -114,8 +114,9 @@ def retire(client, keeper):
     finalize(client, HUB, VENUE, OTHER_VENUE)
 
 
-def test_any_machine_shows_that_one_side_has_closed_until_the_owner_acts(net, folder, tmp_path):
-    client, keeper = net
+def test_any_machine_shows_that_one_side_has_closed_until_the_owner_acts(
+    client, keeper, folder, tmp_path
+):
     assert "ONE SIDE CAN CLOSE ALONE" in str(hedge(client).cautions)
     other = Client(folder, address=client.address, state_dir=tmp_path / "other")
     assert unhedged(other) == []
@@ -149,8 +150,7 @@ def test_any_machine_shows_that_one_side_has_closed_until_the_owner_acts(net, fo
             link.request(chain, "evm_revert", mark)
 
 
-def test_a_position_that_follows_a_stopped_one_is_no_side_of_a_hedge(net):
-    client, keeper = net
+def test_a_position_that_follows_a_stopped_one_is_no_side_of_a_hedge(client, keeper):
     client.order("ETH-USD", 1, chain=VENUE, stop=2_990)
     touch(client, keeper)
     client.order("ETH-USD", 1, chain=OTHER_VENUE, short=True)
@@ -165,8 +165,9 @@ REDUCES = {"health": "1.1", "reduce": True}
     [({"close_other_side": True}, True), (REDUCES, True), (REDUCES, False)],
     ids=["alone", "with a level", "stored by 0.7.0"],
 )
-def test_a_protection_reports_the_open_side_and_closes_it(net, monkeypatch, terms, closes):
-    client, keeper = net
+def test_a_protection_reports_the_open_side_and_closes_it(
+    client, keeper, monkeypatch, terms, closes
+):
     hedge(client, short=3)
     plan, held = client.plan_protection(**terms), []
     if not closes:
@@ -185,8 +186,7 @@ def test_a_protection_reports_the_open_side_and_closes_it(net, monkeypatch, term
     assert sizes(client) == {OTHER_VENUE: -E8 if closes else -3 * E8}
 
 
-def test_a_stopped_feed_is_named_before_its_wind_down_and_the_open_side_after_it(net):
-    client, keeper = net
+def test_a_stopped_feed_is_named_before_its_wind_down_and_the_open_side_after_it(client, keeper):
     client.order("ETH-USD", 2, chain=VENUE)
     client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
     assert "STOPPED FEED" not in str(client.show().warnings)
@@ -201,8 +201,9 @@ def test_a_stopped_feed_is_named_before_its_wind_down_and_the_open_side_after_it
 
 
 @pytest.mark.parametrize("is_local", [False, True])
-def test_the_other_side_stays_while_an_opening_is_still_to_come(net, monkeypatch, is_local):
-    client, keeper = net
+def test_the_other_side_stays_while_an_opening_is_still_to_come(
+    client, keeper, monkeypatch, is_local
+):
     hedge(client)
     touch(client, keeper)
     link, plan = client.connection, client.plan_protection(close_other_side=True)
@@ -219,8 +220,7 @@ def test_the_other_side_stays_while_an_opening_is_still_to_come(net, monkeypatch
     assert sizes(client) == {OTHER_VENUE: -2 * E8}
 
 
-def test_a_plan_says_that_it_closes_a_side_which_is_already_open(net):
-    client, keeper = net
+def test_a_plan_says_that_it_closes_a_side_which_is_already_open(client, keeper):
     hedge(client)
     touch(client, keeper)
     cautions = str(client.plan_protection(close_other_side=True).cautions)
@@ -228,8 +228,7 @@ def test_a_plan_says_that_it_closes_a_side_which_is_already_open(net):
     assert "hedge it again" not in cautions
 
 
-def test_the_other_side_is_left_to_its_own_fired_trigger(net, monkeypatch):
-    client, keeper = net
+def test_the_other_side_is_left_to_its_own_fired_trigger(client, keeper, monkeypatch):
     hedge(client)
     touch(client, keeper)
     touch(client, keeper, OTHER_VENUE, fills=False)
@@ -242,8 +241,9 @@ def test_the_other_side_is_left_to_its_own_fired_trigger(net, monkeypatch):
     assert "Account not protected" in titles
 
 
-def test_events_that_lag_close_nothing_and_are_not_taken_for_an_intact_hedge(net, monkeypatch):
-    client, keeper = net
+def test_events_that_lag_close_nothing_and_are_not_taken_for_an_intact_hedge(
+    client, keeper, monkeypatch
+):
     hedge(client)
     logs = AccountLogs(client.connection)
     old = {chain.id: logs.read(chain) for chain in client.connection.chains}
@@ -256,8 +256,7 @@ def test_events_that_lag_close_nothing_and_are_not_taken_for_an_intact_hedge(net
     assert sizes(client) == {OTHER_VENUE: -2 * E8}
 
 
-def test_a_change_is_mirrored_only_onto_a_trigger_at_the_same_price(net):
-    client, _ = net
+def test_a_change_is_mirrored_only_onto_a_trigger_at_the_same_price(client):
     hedge(client)
     change(client, take=3_600, chain=VENUE)
     change(client, stop=3_200, chain=OTHER_VENUE)
@@ -271,8 +270,7 @@ def test_a_change_is_mirrored_only_onto_a_trigger_at_the_same_price(net):
     assert stored(client) == {(OTHER_VENUE, "stop"): 3_200}
 
 
-def test_the_shown_highest_gas_price_is_one_that_members_pay(net):
-    client, _ = net
+def test_the_shown_highest_gas_price_is_one_that_members_pay(client):
     client.order("ETH-USD", 1, chain=VENUE, stop=2_900)
     outlook = TriggerOutlook.of(read_statement(client.connection))
     most = limit_of(client.connection, outlook, outlook.triggers[0]).max_gas_price_wei
@@ -281,9 +279,8 @@ def test_the_shown_highest_gas_price_is_one_that_members_pay(net):
 
 
 def test_a_protection_says_whenever_it_cannot_reduce_an_account_with_an_exit_key(
-    net, folder, answers, monkeypatch, caplog
+    client, folder, answers, monkeypatch, caplog
 ):
-    client, _ = net
     client.order("ETH-USD", 1, chain=VENUE)
     register_exit_key(client)
     finalize(client, HUB, VENUE, OTHER_VENUE)
@@ -303,8 +300,7 @@ def test_a_protection_says_whenever_it_cannot_reduce_an_account_with_an_exit_key
     assert titles == ["Account not protected"]
 
 
-def test_a_protection_names_each_cause_that_keeps_it_from_acting(net, folder, monkeypatch):
-    client, _ = net
+def test_a_protection_names_each_cause_that_keeps_it_from_acting(client, folder, monkeypatch):
     client.order("ETH-USD", 1, chain=VENUE)
     link = client.connection
 
@@ -332,8 +328,7 @@ def test_a_protection_names_each_cause_that_keeps_it_from_acting(net, folder, mo
     check(client, "USDC on chain 31501 refuses", "unprotected", health="1.5", budget=100)
 
 
-def test_a_reduction_closes_two_markets_of_one_venue_in_turn(net):
-    client, _ = net
+def test_a_reduction_closes_two_markets_of_one_venue_in_turn(client):
     for market in ("ETH-USD", "BTC-USD"):
         client.order(market, 1, chain=VENUE)
     link = client.connection
@@ -342,8 +337,7 @@ def test_a_reduction_closes_two_markets_of_one_venue_in_turn(net):
     assert client.show().positions == ()
 
 
-def test_a_protection_says_when_its_budget_is_spent(net, monkeypatch):
-    client, _ = net
+def test_a_protection_says_when_its_budget_is_spent(client, monkeypatch):
     client.order("ETH-USD", 1, chain=VENUE)
     level = client.show().health_ppm / PPM
     plan = client.plan_protection(f"{level * 1.01:.2f}", budget=100)
@@ -357,8 +351,9 @@ def test_the_command_takes_keepers_and_the_option_for_a_hedge(net, run, answers)
     assert (result.exit_code, "close the other side" in result.stderr) == (0, True)
 
 
-def test_a_feed_that_reverts_is_named_before_its_wind_down_and_the_open_side_after_it(net):
-    client, keeper = net
+def test_a_feed_that_reverts_is_named_before_its_wind_down_and_the_open_side_after_it(
+    client, keeper
+):
     client.order("ETH-USD", 2, chain=VENUE)
     client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
     switch_off(client, VENUE)
@@ -376,9 +371,8 @@ def test_a_feed_that_reverts_is_named_before_its_wind_down_and_the_open_side_aft
 
 @pytest.mark.parametrize("is_liquidated", [False, True])
 def test_a_forced_close_of_a_position_older_than_the_events_read_is_not_missed(
-    net, monkeypatch, is_liquidated
+    client, keeper, monkeypatch, is_liquidated
 ):
-    client, keeper = net
     client.order("ETH-USD", 2, chain=VENUE)
     client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
     client.connection.request(VENUE, "anvil_mine", 200, decode=str)

@@ -9,9 +9,9 @@ import pytest
 from keeper.common.errors import LocalError
 from keeper.trader import StillPendingError
 from keeper.trader.connection import session
-from tests.integration.test_trader_positions import VENUE, anvil_binary, folder, net, sizes
+from tests.integration.test_trader_positions import VENUE, folder, net, sizes
 
-__all__ = ["anvil_binary", "folder", "net"]
+__all__ = ["folder", "net"]
 pytestmark = pytest.mark.anvil
 
 

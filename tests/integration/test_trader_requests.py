@@ -19,10 +19,10 @@ from keeper.trader.intents import pool_steps
 from keeper.trader.page import forms
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
 from tests.integration.test_trader_statement import answers, sealed
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
+from tests.support.trader_venues import client, keeper
 
-__all__ = ["answers", "anvil_binary", "folder", "net"]
+__all__ = ["answers", "client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil
 LOAN = {"form": "lend", "chain": str(VENUE), "amount": "1500"}
 ORDER = {"form": "trade", "market": "ETH-USD", "chain": str(VENUE), "side": "long"}
@@ -33,9 +33,8 @@ def plan(client, form):
 
 
 @pytest.fixture
-def informed(net, folder, answers, tmp_path):
+def informed(client, folder, answers, tmp_path):
     """Return a function that gives a client whose keeper reports the open requests, changed."""
-    client, _ = net
 
     def with_keeper(requests=None, **changes):
         requests = read_statement(client.connection).requests if requests is None else requests
@@ -49,8 +48,7 @@ def informed(net, folder, answers, tmp_path):
 
 
 @pytest.mark.parametrize("form", [LOAN, LOAN | {"side": "leave", "amount": "50%"}], ids=str)
-def test_a_request_to_a_pool_completes_only_once_it_is_served(net, informed, form):
-    client, _ = net
+def test_a_request_to_a_pool_completes_only_once_it_is_served(client, informed, form):
     intent = client.execute(plan(client, form)[0])
     assert (intent.state, "not confirmed" in intent.detail) == ("waiting", True)
     requests = read_statement(client.connection).requests
@@ -65,8 +63,7 @@ def test_a_request_to_a_pool_completes_only_once_it_is_served(net, informed, for
     assert served.status(intent.id).state == "completed"
 
 
-def test_leaving_waits_until_the_pools_debt_is_paid(net, informed, answers):
-    client, _ = net
+def test_leaving_waits_until_the_pools_debt_is_paid(client, informed, answers):
     client.order("ETH-USD", 1, chain=VENUE)
     intent = client.execute(plan(client, LOAN | {"side": "leave", "amount": "100%"})[0])
     requests = read_statement(client.connection).requests
@@ -79,8 +76,7 @@ def test_leaving_waits_until_the_pools_debt_is_paid(net, informed, answers):
     assert trader.status(intent.id).state == "completed"
 
 
-def test_a_wait_ends_if_no_keeper_reports_the_request(net, informed, answers, monkeypatch):
-    client, _ = net
+def test_a_wait_ends_if_no_keeper_reports_the_request(client, informed, answers, monkeypatch):
     intent = client.execute(plan(client, LOAN)[0])
     trader = informed()
     answers["first"] = None
@@ -90,8 +86,9 @@ def test_a_wait_ends_if_no_keeper_reports_the_request(net, informed, answers, mo
     assert (ended.state, "not confirmed" in ended.detail) == ("waiting", True)
 
 
-def test_a_refused_loan_fails_with_its_reason_and_the_amount_that_is_served(net, folder, informed):
-    client, _ = net
+def test_a_refused_loan_fails_with_its_reason_and_the_amount_that_is_served(
+    client, folder, informed
+):
     command = f"trade pool lend 2500 --chain {VENUE} --key {folder}/key --network {folder} --json"
     sent = CliRunner(env={"XDG_STATE_HOME": str(client.state_dir)}).invoke(app, command.split())
     assert "keepers will probably refuse this" in sent.stderr
@@ -105,8 +102,7 @@ def test_a_refused_loan_fails_with_its_reason_and_the_amount_that_is_served(net,
     assert (result["reason"], result["servable_uusd"]) == ("not_dollars", 2_000 * USD)
 
 
-def test_previews_count_a_pending_loan(net):
-    client, _ = net
+def test_previews_count_a_pending_loan(client):
     most = plan(client, ORDER | {"size": "max"})[1].size
     client.execute(plan(client, LOAN)[0])
     with pytest.raises(RefusedError, match=r"only \$500.00 of free dollars"):
@@ -117,8 +113,7 @@ def test_previews_count_a_pending_loan(net):
     assert caution.startswith("A LOAN IS PENDING")
 
 
-def test_a_withdrawal_is_refused_if_a_pending_loan_leaves_too_little_for_it(net):
-    client, _ = net
+def test_a_withdrawal_is_refused_if_a_pending_loan_leaves_too_little_for_it(client):
     client.execute(plan(client, ORDER | {"size": "1"})[0])
     finalize(client, HUB, VENUE, OTHER_VENUE)
     amount = str(client.show().lendable_uusd * 2 // 3 // USD)
@@ -129,8 +124,7 @@ def test_a_withdrawal_is_refused_if_a_pending_loan_leaves_too_little_for_it(net)
         plan(client, withdrawal)
 
 
-def test_the_largest_order_is_served_and_is_reversed_in_one_intent(net):
-    client, _ = net
+def test_the_largest_order_is_served_and_is_reversed_in_one_intent(client):
     intent, order = plan(client, ORDER | {"size": "max"})
     with pytest.raises(RefusedError, match=f"more collateral.*or order at most {order.size / ETH}"):
         plan(client, ORDER | {"size": f"${order.notional_uusd * 1.3 / USD:.2f}"})
@@ -142,9 +136,8 @@ def test_the_largest_order_is_served_and_is_reversed_in_one_intent(net):
 
 
 @pytest.fixture
-def refusing(net, informed, monkeypatch):
+def refusing(client, keeper, informed, monkeypatch):
     """Return a function that gives a client whose keeper finds too little for the next request."""
-    client, keeper = net
     monkeypatch.setattr(request_delays, "time", SimpleNamespace(monotonic=count(0, 10**4).__next__))
 
     def with_keeper(meanwhile):
@@ -167,8 +160,7 @@ def test_a_withdrawal_that_stays_open_gives_the_keepers_reason(refusing):
         refusing(lambda: None).withdraw(50, chain=HUB)
 
 
-def test_an_order_fails_once_its_collateral_no_longer_covers_the_credit(net, refusing):
-    client, keeper = net
+def test_an_order_fails_once_its_collateral_no_longer_covers_the_credit(client, keeper, refusing):
 
     def take_collateral():
         client.withdraw(1_900, chain=HUB, wait=False)
@@ -182,8 +174,7 @@ def test_an_order_fails_once_its_collateral_no_longer_covers_the_credit(net, ref
     assert "they would serve $40.00" in intent.detail
 
 
-def test_max_is_accepted_beside_a_position_and_as_a_refusal_prints_it(net):
-    client, _ = net
+def test_max_is_accepted_beside_a_position_and_as_a_refusal_prints_it(client):
     client.order("ETH-USD", 2, chain=VENUE)
     withdrawal = {"form": "withdraw", "token": "USDC", "chain": str(HUB)}
     with pytest.raises(RefusedError, match="open positions need") as refused:
@@ -198,8 +189,9 @@ def test_max_is_accepted_beside_a_position_and_as_a_refusal_prints_it(net):
     assert client.show().health_ppm > 10**6
 
 
-def test_a_request_for_all_follows_a_balance_that_keepers_lower_meanwhile(net, monkeypatch):
-    client, keeper = net
+def test_a_request_for_all_follows_a_balance_that_keepers_lower_meanwhile(
+    client, keeper, monkeypatch
+):
 
     def collect_first():
         if client.show().balances[0].deposited == 2_000 * USD:
@@ -213,16 +205,14 @@ def test_a_request_for_all_follows_a_balance_that_keepers_lower_meanwhile(net, m
     assert client.withdraw("all", chain=HUB).amount == 1_991 * USD
 
 
-def test_unused_credit_is_given_back_for_a_loan(net):
-    client, _ = net
+def test_unused_credit_is_given_back_for_a_loan(client):
     client.credit(500, chain=VENUE)
     assert client.show().lendable_uusd == 2_000 * USD
     client.execute(plan(client, LOAN | {"amount": "100%"})[0])
     assert not any(venue.credit_uusd for venue in client.show().venues)
 
 
-def test_leaving_takes_dollars_and_needs_a_share(net, folder, answers, informed):
-    client, _ = net
+def test_leaving_takes_dollars_and_needs_a_share(client, folder, answers, informed):
     leave = LOAN | {"side": "leave", "amount": "50%"}
     trader = informed(requests=[])
     with pytest.raises(RefusedError, match="no share of the pool"):
@@ -234,8 +224,7 @@ def test_leaving_takes_dollars_and_needs_a_share(net, folder, answers, informed)
     assert [goal.split()[1] for goal in goals] == ["25.00", "100.00"]
 
 
-def test_a_close_of_a_pending_addition_previews_both_fill_fees(net):
-    client, _ = net
+def test_a_close_of_a_pending_addition_previews_both_fill_fees(client):
     client.order("ETH-USD", 1, chain=VENUE)
     client.order("ETH-USD", "0.02", chain=VENUE, wait=False)
     intent, preview = plan(client, ORDER | {"side": "close", "size": "100%"})
@@ -244,8 +233,7 @@ def test_a_close_of_a_pending_addition_previews_both_fill_fees(net):
     assert preview.fees_uusd == intent.fees_uusd == charged == 1_730_000
 
 
-def test_an_interrupted_order_and_withdrawal_end_by_their_effect(net):
-    client, keeper = net
+def test_an_interrupted_order_and_withdrawal_end_by_their_effect(client, keeper):
     client.credit(500, chain=VENUE)
     client.connection.timeout_s = 0
     intents = plan(client, ORDER | {"size": "1"})[0], client.plan_withdrawal(100, chain=HUB)
@@ -261,7 +249,7 @@ def test_an_interrupted_order_and_withdrawal_end_by_their_effect(net):
     assert (filled.state, filled.detail) == ("completed", f"traded on chain {VENUE} at $3,000.00")
 
 
-def test_the_commands_name_a_near_liquidation_a_past_one_and_a_debt(net, folder):
+def test_the_commands_name_a_near_liquidation_a_past_one_and_a_debt(client, keeper, folder):
     def output(line):
         command = f"trade account {line} --key {folder}/key --network {folder}"
         result = CliRunner(env={"XDG_STATE_HOME": str(client.state_dir)}).invoke(
@@ -269,7 +257,6 @@ def test_the_commands_name_a_near_liquidation_a_past_one_and_a_debt(net, folder)
         )
         return " ".join(result.output.split())
 
-    client, keeper = net
     client.order("ETH-USD", 6, chain=VENUE)
     publish(keeper, 2_900)
     finalize(client, HUB, VENUE)

@@ -21,6 +21,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.queries.objects import (
     AccountPool,
     AccountRequest,
+    AwardCharge,
     CutBalance,
     CutChain,
     FundingIndex,
@@ -38,11 +39,11 @@ from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.page.forms import AnyForm
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
-from tests.support.anvil import anvil_binary
 from tests.support.loopback_server import LoopbackServer, QuietHandler
 from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
+from tests.support.trader_venues import client, keeper
 
-__all__ = ["anvil_binary", "folder", "net"]
+__all__ = ["client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil
 BITCOIN = 31_600
 
@@ -70,9 +71,8 @@ def answers(monkeypatch):
 
 
 @pytest.fixture
-def trader(net, folder, answers):
+def trader(client, folder, answers):
     """Return a function that gives a client with some keepers, for a final long of 4 ETH."""
-    client, _ = net
     client.order("ETH-USD", 4, chain=VENUE)
     finalize(client, HUB, VENUE, OTHER_VENUE)
 
@@ -126,8 +126,7 @@ def stricter(client):
 
 
 @pytest.mark.parametrize("fault", ["debt", "margins", "cover"])
-def test_show_previews_and_protection_see_what_two_keepers_see(net, trader, fault):
-    client, keeper = net
+def test_show_previews_and_protection_see_what_two_keepers_see(client, keeper, trader, fault):
     publish(keeper, 3_500 if fault == "cover" else 3_000)
     changes = {
         "debt": {"debt": 1_000},
@@ -149,8 +148,7 @@ def test_show_previews_and_protection_see_what_two_keepers_see(net, trader, faul
 
 
 @pytest.mark.parametrize("honest", [0, 1, 2])
-def test_one_lying_keeper_causes_no_sale(net, trader, honest):
-    client, _ = net
+def test_one_lying_keeper_causes_no_sale(client, trader, honest):
     others = {f"honest{number}": sealed(client) for number in range(honest)}
     informed = trader(byzantine=sealed(client, debt=1_900), **others)
     ended = protect(informed, "1.5", reduce=True)
@@ -182,8 +180,9 @@ def test_the_allowance_for_a_gain_does_not_make_a_sale_too_small(net, trader, mo
 
 
 @pytest.mark.parametrize("is_listed", [True, False])
-def test_the_funding_at_a_stale_feed_comes_from_the_keepers_or_is_unknown(net, trader, is_listed):
-    client, keeper = net
+def test_the_funding_at_a_stale_feed_comes_from_the_keepers_or_is_unknown(
+    client, keeper, trader, is_listed
+):
     for chain in (VENUE, OTHER_VENUE):
         client.connection.request(chain, "evm_increaseTime", 2 * 86_400)
     keeper.publish(OTHER_VENUE, 3_000)
@@ -277,8 +276,9 @@ def planned_close(client):
 
 
 @pytest.mark.parametrize("honest", [0, 2])
-def test_an_invented_sealed_position_holds_up_no_close_and_no_stop_loss(net, trader, honest):
-    client, keeper = net
+def test_an_invented_sealed_position_holds_up_no_close_and_no_stop_loss(
+    client, keeper, trader, honest
+):
     client.order("ETH-USD", "0.5", chain=OTHER_VENUE)
     client.order("ETH-USD", "0.5", chain=OTHER_VENUE, close=True)
     finalize(client, HUB, VENUE, OTHER_VENUE)
@@ -293,8 +293,7 @@ def test_an_invented_sealed_position_holds_up_no_close_and_no_stop_loss(net, tra
     assert (owner.execute(plan).state, sizes(client)) == ("completed", {})
 
 
-def test_one_keeper_cannot_enlarge_a_sale(net, trader):
-    client, _ = net
+def test_one_keeper_cannot_enlarge_a_sale(client, trader):
     state, founding = client.show(), Parameters.decode(client.connection.spec.parameters)
     costly = replace(founding, margin=replace(founding.margin, leg_cost=20_000 * USD))
     requirement = state.requirement_uusd + 20_000 * USD - founding.margin.leg_cost
@@ -305,8 +304,7 @@ def test_one_keeper_cannot_enlarge_a_sale(net, trader):
     assert 3 * ETH < sizes(client)[VENUE] < 4 * ETH
 
 
-def test_a_loss_that_is_paid_after_a_keepers_answer_counts_once(net, trader):
-    client, keeper = net
+def test_a_loss_that_is_paid_after_a_keepers_answer_counts_once(client, keeper, trader):
     publish(keeper, 2_750)
     answer, link = sealed(client), client.connection
     client.order("ETH-USD", 2, chain=VENUE, close=True)
@@ -317,8 +315,9 @@ def test_a_loss_that_is_paid_after_a_keepers_answer_counts_once(net, trader):
     assert owner.show().equity_uusd == pytest.approx(before.equity_uusd, rel=0.01)
 
 
-def test_an_account_without_an_exit_key_is_protected_on_a_network_with_bitcoin(net, trader):
-    client, keeper = net
+def test_an_account_without_an_exit_key_is_protected_on_a_network_with_bitcoin(
+    client, keeper, trader
+):
     client.withdraw(10, chain=HUB)
     publish(keeper, 2_700)
     owner = with_bitcoin(trader())
@@ -329,8 +328,9 @@ def test_an_account_without_an_exit_key_is_protected_on_a_network_with_bitcoin(n
     assert "coins" in owner.show().unknown
 
 
-def test_a_hedge_gets_a_warning_and_rounds_although_nothing_confirms_its_coins(net, trader):
-    client, keeper = net
+def test_a_hedge_gets_a_warning_and_rounds_although_nothing_confirms_its_coins(
+    client, keeper, trader
+):
     client.deposit(500, chain=HUB)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
     register_exit_key(client)
@@ -342,8 +342,9 @@ def test_a_hedge_gets_a_warning_and_rounds_although_nothing_confirms_its_coins(n
         assert [step.action for step in owner.plan_position("ETH-USD", 0).steps] == ["unwind"]
 
 
-def test_bitcoin_secures_a_position_and_nothing_is_reduced_while_it_is_unknown(net, trader):
-    client, keeper = net
+def test_bitcoin_secures_a_position_and_nothing_is_reduced_while_it_is_unknown(
+    client, keeper, trader
+):
     publish(keeper, 2_520)
     register_exit_key(client)
     answer = with_bitcoin_cut(sealed(client))
@@ -360,15 +361,13 @@ def test_bitcoin_secures_a_position_and_nothing_is_reduced_while_it_is_unknown(n
         assert "keepers can liquidate this account now" not in shown.warnings
 
 
-def test_a_second_keeper_confirms_a_reduction_that_the_chains_would_not_cause(net, trader):
-    client, _ = net
+def test_a_second_keeper_confirms_a_reduction_that_the_chains_would_not_cause(client, trader):
     answer = sealed(client, debt=1_200)
     protect(trader(first=answer, second=answer), "1.5", reduce=True)
     assert 0 < sizes(client)[VENUE] < 4 * ETH
 
 
-def test_a_keeper_gives_debts_covers_and_places(net, trader, folder):
-    client, keeper = net
+def test_a_keeper_gives_debts_covers_and_places(client, keeper, trader, folder):
     publish(keeper, 3_100)
     pool = AccountPool(VENUE, CoverLevel.INSOLVENT, -1, 250_000, 300 * USD, 225 * USD)
     place = QueuePlace(VENUE, "ETH-USD", 3, 7, 9 * USD, on_larger_side=True)
@@ -387,8 +386,7 @@ def test_a_keeper_gives_debts_covers_and_places(net, trader, folder):
     ("keys", "reason"),
     [({"reason": "of_a_later_release"}, Refusal.UNKNOWN), ({"blocked_until": 9}, Refusal.BLOCKED)],
 )
-def test_a_blocked_withdrawal_and_an_unknown_code_have_a_reason(net, trader, keys, reason):
-    client, _ = net
+def test_a_blocked_withdrawal_and_an_unknown_code_have_a_reason(client, trader, keys, reason):
     vault = "0x" + client.connection.chain(HUB).vault.hex()
     row = AccountRequest(
         RequestKind.WITHDRAW, HUB, 1, USD, RequestState.WAITING, token="USDC", vault=vault
@@ -398,8 +396,7 @@ def test_a_blocked_withdrawal_and_an_unknown_code_have_a_reason(net, trader, key
     assert reason.text in request.cause
 
 
-def test_an_unusable_answer_is_named_and_changes_no_figure(net, trader):
-    client, _ = net
+def test_an_unusable_answer_is_named_and_changes_no_figure(client, trader):
     good, alone = sealed(client, debt=500), client.show()
     assert "--api URL" in alone.cover_unknown
     founding = Parameters.decode(client.connection.spec.parameters)
@@ -424,8 +421,7 @@ def test_an_unusable_answer_is_named_and_changes_no_figure(net, trader):
         assert (cause in state.cover_unknown, state.equity_uusd) == (True, alone.equity_uusd), cause
 
 
-def test_requests_above_the_cut_count_and_keepers_must_agree_on_their_end(net, trader):
-    client, _ = net
+def test_requests_above_the_cut_count_and_keepers_must_agree_on_their_end(client, trader):
     refused = AccountRequest(
         RequestKind.LEND, VENUE, 3, 900 * USD, RequestState.REFUSED, Refusal.NOT_FREE, 200 * USD
     )
@@ -446,3 +442,16 @@ def test_requests_above_the_cut_count_and_keepers_must_agree_on_their_end(net, t
     served = answer | {"requests": [refused.json() | {"state": "served"}]}
     assert trader(first=served, second=answer).show().requests[0].state == "unknown"
     assert trader(first=served, second=answer, third=answer).show().requests[0] == refused
+
+
+def test_a_preview_names_the_expected_charge_that_lowers_its_health(client, trader):
+    award = AwardCharge(VENUE, "ETH-USD", 4 * ETH, 4 * ETH, 400 * USD, is_counted=False)
+    answer = sealed(client)
+    client.order("ETH-USD", 1, chain=VENUE, close=True)
+    plain, charged = (
+        trader(first=one, second=one).preview("ETH-USD", "0.1", chain=VENUE)
+        for one in (answer, answer | {"charges": [award.json()]})
+    )
+    assert charged.health_ppm < plain.health_ppm
+    assert "expected to charge $100.00" in charged.warning
+    assert "charge" not in plain.warning

@@ -12,21 +12,18 @@ from keeper.common.errors import ConfigError
 from keeper.contracts import topic
 from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError
-from keeper.trader.connection import session as connection
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.protection import watch as protection
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
     VENUE,
-    ApprovingKeeper,
-    reverting,
     running_chains,
 )
+from tests.support.trader_venues import client, keeper, served
 
-__all__ = ["anvil_binary"]
+__all__ = ["client", "keeper"]
 pytestmark = pytest.mark.anvil
 E8 = 10**8
 
@@ -47,21 +44,8 @@ def said():
 @pytest.fixture
 def net(folder, tmp_path, monkeypatch, said):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    client = Client(folder, KEY, timeout=60, progress=said.append)
-    keeper = ApprovingKeeper(folder, client.connection.account)
-    working = []
-
-    def work(_):
-        if not working:  # the keeper's own connection waits for receipts too
-            working.append(True)
-            keeper.work()
-            working.clear()
-
-    monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=time.monotonic, sleep=work))
-    with reverting(client):
-        keeper.fund_pools()
-        client.deposit(2_000, chain=HUB)
-        yield client, keeper
+    with served(folder, Client(folder, KEY, timeout=60, progress=said.append), 2_000) as both:
+        yield both
 
 
 @pytest.fixture
@@ -87,8 +71,9 @@ def publish(keeper, dollars):
         keeper.publish(venue, dollars)
 
 
-def test_a_shorts_stops_are_set_with_the_order_changed_shown_and_named_in_the_history(net, run):
-    client, keeper = net
+def test_a_shorts_stops_are_set_with_the_order_changed_shown_and_named_in_the_history(
+    client, keeper, run
+):
     order = f"account order ETH-USD 2 --short --chain {VENUE} --stop 3100 --take $2,500"
     assert "guarantees no price" in run(f"{order} --dry").stdout
     opened = run(f"{order} --json")
@@ -114,8 +99,7 @@ def test_a_shorts_stops_are_set_with_the_order_changed_shown_and_named_in_the_hi
     assert close.note == "by the stop loss of $3,050.00; this ended the take profit of $2,600.00"
 
 
-def test_a_trigger_that_cannot_work_is_refused_before_anything_is_sent(net):
-    client, keeper = net
+def test_a_trigger_that_cannot_work_is_refused_before_anything_is_sent(client, keeper):
     with pytest.raises(RefusedError, match="no position in 'ETH-USD'"):
         client.plan_triggers("ETH-USD", stop=2_900)
     for terms, error, cause in (
@@ -133,9 +117,8 @@ def test_a_trigger_that_cannot_work_is_refused_before_anything_is_sent(net):
 
 
 def test_an_order_is_not_sent_if_the_price_reaches_its_stop_during_the_wait_for_credit(
-    net, monkeypatch
+    client, keeper, monkeypatch
 ):
-    client, keeper = net
     work = keeper.work
     monkeypatch.setattr(keeper, "work", lambda: (publish(keeper, 2_980), work()))
     with pytest.raises(RefusedError, match=r"\$2,980.00 has already reached the stop loss"):
@@ -143,8 +126,7 @@ def test_an_order_is_not_sent_if_the_price_reaches_its_stop_during_the_wait_for_
     assert client.show().venues[0].pending_orders == 0
 
 
-def test_a_change_waits_for_pending_orders_and_spares_a_later_position(net, said):
-    client, keeper = net
+def test_a_change_waits_for_pending_orders_and_spares_a_later_position(client, keeper, said):
     client.order("ETH-USD", 2, chain=VENUE, stop=2_900)
     client.order("ETH-USD", "0.1", chain=VENUE, wait=False)
     assert "stays, and applies to the position's new size" in str(said)
@@ -163,8 +145,7 @@ def test_a_change_waits_for_pending_orders_and_spares_a_later_position(net, said
     assert client.history().entries[0].note == "this ended the stop loss of $3,500.00"
 
 
-def test_a_stop_that_is_too_small_for_its_gas_is_shown_with_that_problem(net, said):
-    client, _ = net
+def test_a_stop_that_is_too_small_for_its_gas_is_shown_with_that_problem(client, said):
     client.order("ETH-USD", "0.004", chain=VENUE, stop=2_400, take=3_100)
     small = f"$2,400.00 for ETH-USD on chain {VENUE} is not watched: keepers fire no trigger"
     costly = f"$3,100.00 for ETH-USD on chain {VENUE} is not executed now: keepers pay at most 0.1"
@@ -178,8 +159,9 @@ def test_a_stop_that_is_too_small_for_its_gas_is_shown_with_that_problem(net, sa
     [("0.004", 0, False), ("1", 0, True), ("1", 300, False)],
     ids=["too small for its gas", "just fired", "overdue"],
 )
-def test_a_preview_counts_a_fired_close_only_if_keepers_fill_it(net, size, waited_s, is_counted):
-    client, keeper = net
+def test_a_preview_counts_a_fired_close_only_if_keepers_fill_it(
+    client, keeper, size, waited_s, is_counted
+):
     client.order("ETH-USD", size, chain=VENUE, take=3_010)
     for _ in range(2):
         keeper.publish(VENUE, 3_020)
@@ -194,8 +176,7 @@ def test_a_preview_counts_a_fired_close_only_if_keepers_fill_it(net, size, waite
     assert (after.health_ppm == pytest.approx(before.health_ppm, rel=0.001)) != is_counted
 
 
-def test_show_tells_how_far_a_stop_has_got(net, said):
-    client, keeper = net
+def test_show_tells_how_far_a_stop_has_got(client, keeper, said):
     client.order("ETH-USD", 1, chain=VENUE, stop=2_950)
 
     def problem():
@@ -220,9 +201,8 @@ def test_show_tells_how_far_a_stop_has_got(net, said):
 
 @pytest.mark.parametrize("is_intent", [False, True])
 def test_an_addition_is_not_sent_if_the_stop_is_filled_during_its_wait_for_credit(
-    net, monkeypatch, is_intent
+    client, keeper, monkeypatch, is_intent
 ):
-    client, keeper = net
     client.order("ETH-USD", 1, chain=OTHER_VENUE, stop=2_990)
     keeper.publish(VENUE, 3_010)
     plan = client.plan_position("ETH-USD", 3)
@@ -243,16 +223,14 @@ def test_an_addition_is_not_sent_if_the_stop_is_filled_during_its_wait_for_credi
     assert client.show().positions == ()
 
 
-def test_stops_in_two_markets_are_checked_against_a_joint_fall(net, said):
-    client, _ = net
+def test_stops_in_two_markets_are_checked_against_a_joint_fall(client, said):
     client.order("ETH-USD", "1.5", chain=VENUE, stop=2_400)
     assert "LIQUIDATION" not in str(said)
     notes = client.preview("BTC-USD", "1.5", chain=VENUE, stop=2_400).trigger_notes
     assert "if all your markets move together, LIQUIDATION BEGINS" in str(notes)
 
 
-def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
-    client, keeper = net
+def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(client, keeper):
 
     def order_beyond_limit(stop):
         keeper.quotes[VENUE] = 3_100
@@ -269,9 +247,8 @@ def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
 
 
 def test_an_interrupted_change_is_sent_once_and_works_while_another_chain_is_down(
-    net, folder, monkeypatch
+    client, folder, monkeypatch
 ):
-    client, _ = net
     client.order("ETH-USD", 1, chain=VENUE)
     without_hub = Client(folder, KEY, rpc={HUB: f"http://127.0.0.1:{free_port()}"})
     intent = without_hub.plan_triggers("ETH-USD", stop=2_900, chain=VENUE)
@@ -293,8 +270,7 @@ def test_an_interrupted_change_is_sent_once_and_works_while_another_chain_is_dow
     assert stored(client) == {(VENUE, "stop"): 2_950}
 
 
-def test_a_stop_near_liquidation_is_named_when_set_and_before_later_requests(net, said):
-    client, _ = net
+def test_a_stop_near_liquidation_is_named_when_set_and_before_later_requests(client, said):
     client.order("ETH-USD", 3, chain=VENUE, stop=2_650)
     assert "LIQUIDATION" not in str(said)
     begins = client.show().positions[0].liquidation_price_e8 / E8
@@ -313,8 +289,7 @@ def test_a_stop_near_liquidation_is_named_when_set_and_before_later_requests(net
     assert "LIQUIDATION BEGINS" in str(client.show().warnings)
 
 
-def test_one_side_of_a_hedge_is_refused_if_the_other_would_be_liquidated(net):
-    client, _ = net
+def test_one_side_of_a_hedge_is_refused_if_the_other_would_be_liquidated(client):
     client.order("ETH-USD", 4, chain=VENUE)
     client.deposit(500, chain=HUB)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
@@ -339,9 +314,8 @@ def test_one_side_of_a_hedge_is_refused_if_the_other_would_be_liquidated(net):
 
 
 def test_a_trigger_and_a_flow_that_opens_refuse_each_other_unless_forced(
-    net, run, folder, tmp_path
+    client, run, folder, tmp_path
 ):
-    client, _ = net
     client.order("ETH-USD", 1, chain=VENUE, stop=2_900)
     client.credit(500, chain=OTHER_VENUE)
     leg = {"payer": client.address, "token": "USDC", "market": "ETH-USD", "amount": E8}
@@ -358,8 +332,7 @@ def test_a_trigger_and_a_flow_that_opens_refuse_each_other_unless_forced(
     assert change(client, stop="none").state == "completed"
 
 
-def test_a_protection_is_shown_as_this_computers_only_while_it_checks(net, monkeypatch):
-    client, _ = net
+def test_a_protection_is_shown_as_this_computers_only_while_it_checks(client, monkeypatch):
     client.order("ETH-USD", 1, chain=VENUE)
     plan = client.plan_protection(stop=2_900)
     assert "keeper trade account triggers" in str(plan.notes)

@@ -13,10 +13,8 @@ import pytest
 
 from keeper.devnet.cluster import scaled_timeout
 from keeper.trader import Client
-from tests.support.anvil import anvil_binary
 from tests.support.manual import commands_of, found_in
 
-__all__ = ["anvil_binary"]
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 USD = 10**6
 DEVNET = "keeper devnet up --scenario idle --keep -n 2 --dir net"

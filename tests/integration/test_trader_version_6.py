@@ -13,10 +13,10 @@ from keeper.trader.connection.session import ContractCall
 from tests.integration.test_trader_pending import order, plan
 from tests.integration.test_trader_positions import STALLED, finalize, let_pass
 from tests.integration.test_trader_triggers import net, said
-from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, KEY, USD, VENUE, running_chains
+from tests.support.trader_venues import client, keeper
 
-__all__ = ["anvil_binary", "net", "said"]
+__all__ = ["client", "keeper", "net", "said"]
 pytestmark = pytest.mark.anvil
 E8 = 10**8
 
@@ -28,8 +28,7 @@ def folder(anvil_binary, tmp_path_factory):
         yield directory
 
 
-def test_the_history_adds_up_and_says_nothing_of_quotes(net):
-    client, keeper = net
+def test_the_history_adds_up_and_says_nothing_of_quotes(client, keeper):
     assert client.preview("ETH-USD", 2, chain=VENUE).price_note == ""
     order(client, 2)
     with pytest.raises(RefusedError, match=r"cancelled the order.*worse than the order's limit"):
@@ -47,8 +46,9 @@ def test_the_history_adds_up_and_says_nothing_of_quotes(net):
     assert sum(one.realised_uusd - one.fee_uusd for one in entries) == realised
 
 
-def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(net, folder, tmp_path):
-    client, keeper = net
+def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(
+    client, keeper, folder, tmp_path
+):
     preview = client.preview("ETH-USD", 2, chain=VENUE)
     frugal = Client(folder, KEY, state_dir=tmp_path, check_margin=False)
     frugal.order("ETH-USD", 2, chain=VENUE, wait=False)
@@ -60,8 +60,9 @@ def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(net, 
     assert "$30.00 more" in str(preview)
 
 
-def test_the_client_at_once_ends_a_close_that_pays_keepers_nothing(net, said, monkeypatch):
-    client, keeper = net
+def test_the_client_at_once_ends_a_close_that_pays_keepers_nothing(
+    client, keeper, said, monkeypatch
+):
     order(client, 2)
     monkeypatch.setattr(keeper, "work", lambda: keeper.publish(VENUE, 2_800))
     with pytest.raises(RefusedError, match="worse than the order's limit"):
@@ -69,16 +70,14 @@ def test_the_client_at_once_ends_a_close_that_pays_keepers_nothing(net, said, mo
     assert "the venue cancels the order" in str(said)
 
 
-def test_an_order_does_not_wait_if_the_credit_covers_the_pending_ones_too(net):
-    client, _ = net
+def test_an_order_does_not_wait_if_the_credit_covers_the_pending_ones_too(client):
     client.credit(1_000, chain=VENUE)
     for size in (2, 1):
         order(client, size, wait=False)
     assert [trade.size for trade in client.show().pending] == [2 * E8, E8]
 
 
-def test_an_order_whose_limit_is_passed_during_its_wait_is_not_sent(net, monkeypatch):
-    client, keeper = net
+def test_an_order_whose_limit_is_passed_during_its_wait_is_not_sent(client, keeper, monkeypatch):
     work = keeper.work
     monkeypatch.setattr(keeper, "work", lambda: (keeper.publish(VENUE, 3_004), work()))
     with pytest.raises(RefusedError, match=r"not sent.* worse than the order's limit"):
@@ -86,8 +85,7 @@ def test_an_order_whose_limit_is_passed_during_its_wait_is_not_sent(net, monkeyp
     assert client.history().entries == ()
 
 
-def test_a_stopped_market_is_named_before_a_close_and_beside_a_stop(net):
-    client, keeper = net
+def test_a_stopped_market_is_named_before_a_close_and_beside_a_stop(client, keeper):
     order(client, 1, stop=2_900)
     keeper.stop_market(VENUE)
     assert "change any stop loss" in str(plan(client, "close", "100%")[0].cautions)
@@ -95,8 +93,9 @@ def test_a_stopped_market_is_named_before_a_close_and_beside_a_stop(net):
     assert "keepers have stopped ETH-USD" in str(client.plan_protection(stop=2_800).cautions)
 
 
-def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(net, folder, monkeypatch):
-    client, keeper = net
+def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(
+    client, keeper, folder, monkeypatch
+):
     client.order("ETH-USD", 2, chain=VENUE)
     assert not client.preview("ETH-USD", 2, chain=VENUE, close=True).warning
     keeper.stop_market(VENUE)
@@ -118,9 +117,8 @@ def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(net, fol
 
 @pytest.mark.parametrize("is_intent", [False, True])
 def test_a_waiting_close_that_another_markets_order_cancels_is_sent_again(
-    net, folder, said, monkeypatch, is_intent
+    client, keeper, folder, said, monkeypatch, is_intent
 ):
-    client, keeper = net
     client.order("ETH-USD", 1, chain=VENUE)
     client.order("BTC-USD", 1, chain=VENUE, wait=False)
     link = keeper.link
