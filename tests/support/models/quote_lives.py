@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -207,7 +207,7 @@ class Member:
         self.budget = UnpaidBudget(Store(":memory:"))
         ledger = CallLedger(chain, self.budget, Metrics(), lambda key, uusd: life.fees.append(uusd))
         watchers, logs = {CHAIN: watcher}, {CHAIN: self._logs}
-        self.sender = QuoteSender(SETTING, me, watchers, logs, self, chain, ledger)
+        self.sender = QuoteSender(SETTING, me, watchers, logs, cast(Any, self), chain, ledger)
         self.requests = QuoteRequests(SETTING, watchers, logs, self.sender, lambda: life.books)
 
     def view_with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:

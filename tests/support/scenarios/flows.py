@@ -16,7 +16,7 @@ The makers `near` and `far` offer the direct lane; `over` and `on` offer the two
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from functools import partial
 from typing import Any
 
@@ -51,7 +51,7 @@ from keeper.flows.migration import (
     route_legs,
     token_amount_for,
 )
-from keeper.flows.offer_statistics import deliveries, flows_by_offer
+from keeper.flows.offer_statistics import LoggedEvent, deliveries, flows_by_offer
 from keeper.flows.offers import MakerOffer, OfferState, build_graph, open_obligations
 from keeper.flows.payments import payments
 from keeper.flows.terms import make_flow
@@ -363,7 +363,9 @@ class _FlowsScenario:
         tables = _tables(facts)
         promised = open_obligations(self.cluster.spec, tables)
         limit = _usdc_for(self.cluster.parameters.breakers.lane_capacity)
-        logs = {chain: chain_facts.logs for chain, chain_facts in facts.items()}
+        logs = {
+            chain: [LoggedEvent(*astuple(log)[:4]) for log in facts[chain].logs] for chain in facts
+        }
         times = {
             (chain, at): time
             for chain, chain_facts in facts.items()
