@@ -103,7 +103,6 @@ class Stage:
         return owners
 
     async def price(self, dollars: int) -> None:
-        """Set the oracle's price of ether."""
         await self.feed.tx("set_answer", dollars * E8)
 
 

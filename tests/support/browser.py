@@ -73,7 +73,6 @@ class Browser:
         self.cdp("Emulation.setEmulatedMedia", features=[scheme])
 
     def open(self, url: str) -> None:
-        """Go to a page."""
         self._post("/url", url=url)
 
     def run(self, script: str, *arguments: Any) -> Any:
@@ -81,7 +80,6 @@ class Browser:
         return self._post("/execute/sync", script=script, args=list(arguments))
 
     def text(self, selector: str) -> str:
-        """Return the visible text of an element."""
         result = self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
         return str(result)
 

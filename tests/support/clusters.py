@@ -32,7 +32,6 @@ async def add_keeper(cluster: Cluster, name: str, *, is_bonded: bool = True) -> 
 
 
 async def start_all(keepers: Sequence[KeeperProcess]) -> None:
-    """Start keepers one after the other."""
     for keeper in keepers:
         await keeper.start()
 

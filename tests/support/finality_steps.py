@@ -12,7 +12,6 @@ class FinalitySteps:
     step_s: int
 
     def age_s(self, now_s: float) -> float:
-        """Return the age of the final block."""
         return self.lag_s + now_s % self.step_s
 
     def final_at(self, mined_s: float) -> int:

@@ -14,7 +14,6 @@ class PassedTests:
         self._unpassed: set[str] = set()
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Leave out the tests that have passed."""
         items[:] = [item for item in items if item.nodeid not in self._earlier]
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:

@@ -38,7 +38,6 @@ async def watch_pace(samples: list[float]) -> None:
 
 
 def resident_mb(pid: int) -> float:
-    """Return the resident memory of a process."""
     pages = Path(f"/proc/{pid}/statm").read_text().split()[1]
     return int(pages) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
@@ -58,5 +57,4 @@ def cpu_s(pid: int) -> float:
 
 
 def progress(text: str) -> None:
-    """Print a progress message."""
     sys.stderr.write(text + "\n")

@@ -107,7 +107,7 @@ class Swift(ContractEnv):
 
     @property
     def now(self) -> int:
-        """Timestamp of that block."""
+        """Timestamp of the block of the next call."""
         return self.time
 
     @property

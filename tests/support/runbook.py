@@ -35,7 +35,6 @@ OMITTED_ACCOUNT = b"\x11" * 32
 
 
 def commands_by_heading() -> dict[str, list[str]]:
-    """Return the command lines of each section of the page."""
     sections = re.split(r"(?m)^#+ ", examples_of("how-to/recover.md"))
     return {text.partition("\n")[0]: re.findall(r"(?m)^keeper .*", text) for text in sections}
 

@@ -22,7 +22,6 @@ def json_response(answer: Any, status: int = 200, **headers: str) -> HttpRespons
 
 
 def path_of(request: HttpRequest) -> str:
-    """Return a request's target without its query."""
     return request.target.partition("?")[0]
 
 

@@ -212,7 +212,6 @@ class TwoChains:
         return sent
 
     async def ask(self, chain: ChainId, name: str, function: str, *args: object) -> Any:
-        """Return the result of a view function."""
         rpc = self.indexes[chain].anvil.rpc
         to, data = self.contract(chain, name), encode_call(name, function, *args)
         raw = await rpc.call("eth_call", [{"to": to_hex(to), "data": to_hex(data)}, "latest"])

@@ -56,7 +56,6 @@ class FakeDaemon:
         self.sent: list[bytes] = []
 
     def mine(self, *transactions: Transaction, time: int = 0) -> None:
-        """Add a block."""
         height, (last, _) = len(self.blocks), self.blocks[-1]
         coinbase = Transaction(
             (
@@ -101,7 +100,6 @@ class FakeDaemon:
                 raise RpcError(self.name, -8, f"{method} {params}", None)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        """Answer several calls."""
         results: list[Any] = []
         for method, params in requests:
             try:

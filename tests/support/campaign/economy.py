@@ -375,7 +375,6 @@ class Economy(ModelledNetwork):
     # --- readings
 
     def read(self, at: int, function: str, *args: object) -> Any:
-        """Call a view function of a venue."""
         return self.chains[at].env.call("Perps", function, *args).values[0]
 
     def units(self, notional: float) -> int:

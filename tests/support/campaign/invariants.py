@@ -53,7 +53,6 @@ class Violation(AssertionError):
 
 
 def require(holds: bool, invariant: str, detail: str) -> None:
-    """Raise a `Violation` unless a condition holds."""
     if not holds:
         raise Violation(invariant, detail)
 

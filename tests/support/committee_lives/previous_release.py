@@ -55,7 +55,6 @@ def _module(name: str) -> Any:
 
 @cache
 def previous_command() -> Any:
-    """Return that release's `keeper` program."""
     return typer.main.get_command(_module("keeper.cli.main").app)
 
 

@@ -60,7 +60,6 @@ class CheapSigner:
 
 
 def make_committee(size: int, epoch: int = 1) -> Committee:
-    """Return a committee of cheap signers."""
     members = tuple(Member(keccak(b"member %d" % i)[-20:], b"peer %d" % i) for i in range(size))
     return Committee(NETWORK, epoch, members, keccak(b"parameters"))
 
@@ -124,7 +123,6 @@ class ToyApplication:
 
 
 def root_of(payload: bytes) -> bytes:
-    """Return the root that a toy payload commits to."""
     return keccak(b"root" + payload)
 
 

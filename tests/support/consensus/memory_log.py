@@ -95,7 +95,6 @@ class MemoryLog:
         return self._certificates.get((epoch, view, kind))
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
-        """Return this keeper's own votes in a view."""
         by_kind = self._votes.get((epoch, view), {})
         return tuple(by_kind[kind] for kind in Kind if kind in by_kind)
 

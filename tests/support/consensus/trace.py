@@ -37,7 +37,6 @@ class _Line:
     members: list[int] = field(default_factory=list)
 
     def text(self) -> str:
-        """Return the sentence."""
         members = _members(self.members)
         about = ", ".join(map(str, self.about))
         known = _SENTENCES.get(self.event, "{who}: " + self.event)

@@ -18,7 +18,6 @@ class NodeError(Exception):
 
 
 def encode_call(method: str, params: Sequence[Any]) -> bytes:
-    """Return the body of a request."""
     return json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 
 
@@ -43,7 +42,6 @@ class AnvilClient:
         return result_of(self.post(encode_call(method, params)))
 
     def post(self, body: bytes) -> bytes:
-        """Return the body of the response."""
         is_recorded = recorder.RECORD and b'_mine"' in body
         head = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
         self._socket.sendall(b"%sContent-Length: %d\r\n\r\n%s" % (head, len(body), body))

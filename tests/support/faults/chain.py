@@ -275,7 +275,6 @@ class WorldChain:
         return int(self._at_newest("eth_getBalance", _hex(account)), 16)
 
     def set_balance(self, account: Hex, wei: int) -> None:
-        """Replace an account's native balance."""
         self.advance()
         self.anvil("anvil_setBalance", _hex(account), hex(wei))
 

@@ -101,7 +101,6 @@ class Machine:
         self._keys = keys.load_from_config(config.load(self.home))
 
     def save(self) -> None:
-        """Remember the home's files."""
         if self._keys is None:
             self.load_keys()
         self._files = {path: path.read_bytes() for path in self._paths()}

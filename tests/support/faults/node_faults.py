@@ -47,7 +47,6 @@ def failing_receiver(world: World) -> AbstractContextManager[Any]:
 
 
 def failing_endpoint(world: World, name: str) -> AbstractContextManager[Any]:
-    """Let an endpoint refuse all requests."""
     return patch.object(world.services[name], "answer", return_value=_UNAVAILABLE)
 
 

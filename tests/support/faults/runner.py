@@ -118,7 +118,6 @@ class Runner:
         return 24 * sum(len(s.kinds) for s in sent if s.service == service and s.at > 60)
 
     def run(self, faults: Sequence[Fault], prices: Sequence[float] = ()) -> Outcome:
-        """Run one case on virtual time."""
         case = Case(faults, prices)
         return self._judged_fairly(case, self._from_the_start(case, 0)[0])
 
@@ -373,7 +372,6 @@ def new_world(stack: AsyncExitStack) -> World:
 
 @asynccontextmanager
 async def built(story: Story, *, virtual: bool = True) -> AsyncIterator[Runner]:
-    """Build a story's world."""
     async with AsyncExitStack() as stack:
         world = new_world(stack)
         signal.alarm(MAX_WAIT_S)

@@ -43,7 +43,6 @@ class HttpRequest:
 
     @property
     def path(self) -> str:
-        """The target without its query."""
         return self.target.partition("?")[0]
 
     @property
@@ -69,7 +68,6 @@ class HttpReply:
 
 
 def json_reply(value: Any, status: int = 200) -> HttpReply:
-    """Return a response with a JSON body."""
     return HttpReply(json.dumps(value).encode(), status)
 
 
@@ -176,7 +174,6 @@ class Network:
         recorder.watch_product()  # a story with only exchanges has no chain that would start it
 
     def uninstall(self) -> None:
-        """Restore trio's functions."""
         vars(trio).update(
             open_tcp_stream=self._open_stream, open_tcp_listeners=self._open_listeners
         )

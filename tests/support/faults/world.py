@@ -135,7 +135,6 @@ class World:
         return endpoint.chain
 
     def update_fees(self) -> None:
-        """Apply `crash_fees` and `spikes` to every chain."""
         for chain in self.chains:
             level = chain.rules.crash_fee if self.crash_fees else chain.rules.calm_fee
             chain.set_fee(max(self.spikes, default=0) * chain.rules.crash_fee or level)

@@ -87,7 +87,6 @@ class Checker:
         self._unfunded_at = 0.0
 
     def note(self, text: str) -> None:
-        """Record an event of the life."""
         self._outcome.events.append(f"{self._world.elapsed_s / 60:6.1f} min  {text}")
 
     def violate(self, kind: str, detail: str) -> None:

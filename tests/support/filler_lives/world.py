@@ -110,7 +110,6 @@ class World(traders.World):
         return clock.now() - self.began
 
     def balance(self, chain: ChainId) -> int:
-        """Return the member's µUSD on a chain."""
         return self.chains[chain].read(self.tokens["USDC"], "balanceOf(address)", self.account)[0]
 
     def gas_wei(self, chain: ChainId) -> int:

@@ -47,7 +47,6 @@ class Accounts:
         return BatchCall(self.vault, encode_call("Vault", function, *arguments), gas=GAS)
 
     async def send(self, trader: Trader, call: BatchCall) -> None:
-        """Send a call with a trader's own key."""
         chain = self.venue if call.to == self.perps else self.hub
         await BatchSender(self.cluster.chains[chain].rpc, chain, trader.secret).send(call)
 
@@ -79,7 +78,6 @@ class Accounts:
         return bool((await self.read("credit", trader.account))[0] >= trader.credit)
 
     async def cash(self, trader: Trader) -> int:
-        """Return the µUSD in a trader's wallet."""
         rpc = self.cluster.hub.rpc
         return int(await view(rpc, "DevToken", self.token, "balanceOf", trader.owner))
 

@@ -63,7 +63,6 @@ class SourceEnv:
         return list(source.offers(loan, self.reading))
 
     def draft(self, offer: SourceOffer, amount: int) -> Rescue:
-        """Return a draft that uses an offer."""
         terms = offer.terms
         return Rescue(
             b"id", self.account.key, terms.method, amount, 0, "", 0, 0,

@@ -307,7 +307,6 @@ class OrderChain:
             self.transact(BridgeCall(CHAIN, target, data), ADMIN)
 
     def health(self, venue: str) -> float:
-        """Return the owner's health factor."""
         collateral, debt = self.position(venue)
         limit = collateral * self.price * (0.83 if venue == "aave" else 0.86) / ETHER
         return limit * USD / debt if debt else float("inf")

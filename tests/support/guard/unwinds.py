@@ -35,7 +35,6 @@ class _ConnectingChain:
 
 
 def raw(address: str) -> bytes:
-    """Return the bytes of a hex text."""
     return bytes.fromhex(address[2:])
 
 

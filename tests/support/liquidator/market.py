@@ -73,7 +73,6 @@ class CrowdRpc:
         return self._people[FAR if int(match[1], 16) % 100 else NEAR][2:].lower()
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        """Return the chain's responses."""
         for method, params in requests:
             if method == "eth_call":
                 params[0]["data"] = _SYNTHETIC.sub(self._real, params[0].get("data", "0x"))

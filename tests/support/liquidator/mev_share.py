@@ -49,7 +49,6 @@ class MevShare:
             await stream.send_all(b"data: " + raw + b"\n\n")
 
     async def serve(self, stream: trio.abc.Stream) -> None:
-        """Answer one connection."""
         raw = b""
         while b"\r\n\r\n" not in raw:
             piece = await stream.receive_some()

@@ -144,7 +144,6 @@ class Keeper:
     async def mine_until(
         self, condition: Callable[[], bool], mine: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """Mine blocks until the condition holds."""
         with fail_after(60):
             while not condition():
                 await (mine or self.made.harness.anvil.mine)()

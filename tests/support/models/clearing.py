@@ -591,7 +591,6 @@ class ClearingEnv:
         self.bond(keeper, max(0, model.stakes.get(keeper, 0) - amount))
 
     def bond(self, keeper: bytes, amount: int = BOND, status: int = 1, locked: int = 0) -> None:
-        """Set a keeper's bond on the hub."""
         self.chains[A].stakes[keeper] = amount
         self.chains[A].log(
             "Bonds",

@@ -45,7 +45,6 @@ CURRENT = replace(
 
 
 def payee(keeper: bytes) -> bytes:
-    """Return the settlement address of a keeper."""
     return keccak(keeper)[:20]
 
 

@@ -104,7 +104,6 @@ def setting(rules: tuple[DecisionRule, ...] = ()) -> EpochSetting:
 
 
 def application(tables: MemoryTables, rules: tuple[DecisionRule, ...] = ()) -> SnapshotApplication:
-    """Return a fresh application over the tables."""
     return SnapshotApplication(setting(rules), tables)
 
 
@@ -114,7 +113,6 @@ class EchoRule(DecisionRule):
     name = "echo"
 
     def initial(self) -> bytes:
-        """Return the count zero."""
         return b"\0"
 
     def required_bodies(self, context: Context, state: bytes) -> frozenset[bytes]:

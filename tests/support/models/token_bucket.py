@@ -23,7 +23,6 @@ class TokenBucket:
     at: int
 
     def filled(self, now: int) -> TokenBucket:
-        """Return the bucket at a later time."""
         gained = max(0, now - self.at) * self.rate
         tokens = min(self.capacity, self.tokens + gained)
         return replace(self, tokens=tokens, at=max(now, self.at))

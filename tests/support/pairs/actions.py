@@ -119,7 +119,6 @@ class Owner:
         self._loans[at] += amount
 
     def redeem(self, at: int) -> Steps:
-        """Redeem all shares of a pool."""
         self._send(at, "House", "leave", PPM)
         yield from _until(lambda: not lent(self.net, at, self.who))
         self._loans[at] = 0

@@ -149,11 +149,9 @@ class PairNetwork(Economy):
         return self.chains[HUB].env
 
     def amount_of(self, token: str, dollars: float) -> int:
-        """Return the token's units that have this value."""
         return int(dollars * USD if token == DOLLAR else dollars / self.price * ETHER)
 
     def deposit(self, who: str, token: str, dollars: float) -> None:
-        """Deposit from an owner's wallet."""
         if amount := self.amount_of(token, dollars):
             self.must(HUB, token, "approve", self.hub.at[self.vault], amount, sender=who)
             self.must(HUB, self.vault, "deposit", 0, self.hub.at[token], amount, sender=who)

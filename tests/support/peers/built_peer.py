@@ -64,7 +64,6 @@ class LineProcess:
         self._process.stdin.flush()
 
     def read(self) -> dict[str, Any]:
-        """Return the next answer."""
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         assert line, f"{self._process.args!r} ended"

@@ -50,7 +50,6 @@ TIMEOUT_S = 120.0
 
 
 def committee_of(size: int) -> Committee:
-    """Return the committee of the first nodes."""
     members = tuple(
         Member(EcdsaSigner(seed_of(index)).address, id_of(index)) for index in range(size)
     )
@@ -277,7 +276,6 @@ class Fleet:
                 assert merged.setdefault(view, digest) == digest, f"two blocks in view {view}"
 
     def stop(self) -> None:
-        """End everything."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.close()

@@ -41,7 +41,6 @@ class GoNode(LineProcess):
         assert self.read()["id"] == peer_id_text(self.me)
 
     async def ask(self, command: str, peer: bytes, data: bytes = b"", **fields: Any) -> Any:
-        """Return the answer to a command that concerns a peer."""
         self.tell(command=command, peer=peer_id_text(peer), data=b64encode(data).decode(), **fields)
         # The type stubs predate `abandon_on_cancel`.
         return await trio.to_thread.run_sync(self.read, abandon_on_cancel=True)  # type: ignore[call-arg]

@@ -31,7 +31,6 @@ class JsNode(LineProcess):
         super().__init__("node", "--import", polyfill, program, seed.hex(), str(port), *topics)
 
     def until(self, key: str) -> dict[str, Any]:
-        """Return the next line that has a key."""
         while key not in (value := self.read()):
             pass
         return value

@@ -32,7 +32,6 @@ def seed_of(index: int) -> bytes:
 
 
 def id_of(index: int) -> bytes:
-    """Return the peer id of a test node."""
     return peer_id_of(seed_of(index))
 
 
@@ -127,7 +126,6 @@ async def take(node: Node, count: int, within: float = TIMEOUT_S) -> list[Inboun
 
 
 def empty(node: Node) -> bool:
-    """Return whether nothing waits."""
     while (item := node.inbox.receive_nowait()) is not None:
         if item.frame != PROBE:
             return False

@@ -289,7 +289,6 @@ class SimulatedNetwork:
                 reply(refused)
 
     def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
-        """Set the handler of a request protocol."""
         self._handlers[protocol] = handler
 
     def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:

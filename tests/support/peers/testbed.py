@@ -248,7 +248,6 @@ class AttackTarget:
         return Outcome(attacker.me, attacked, before, after, self._timed, was_cut_off)
 
     def stop(self) -> None:
-        """End all processes."""
         for part in self.parts:
             part.hang_up()
         try:

@@ -187,7 +187,6 @@ async def lines() -> Any:
 
 
 def play(part: str, ports: list[int]) -> None:
-    """Run one part in this process."""
     victim, twin, honest = ports
     if part == "victim":
         trio.run(Victim(victim, VICTIM).run)

@@ -68,6 +68,5 @@ class Crowd:
         return keccak(b"\xff" + here + member.to_bytes(32) + code)[12:]
 
     async def act(self, actions: Sequence[Action]) -> None:
-        """Run the actions in order."""
         for first in range(0, len(actions), BATCH):
             await self.contract.tx("act", actions[first : first + BATCH])

@@ -86,7 +86,6 @@ class StubChain:
         return Header(ref, bytes(32), Timestamp(self.now_s), b"", b"", Wei(GWEI - 1), 0, 0)
 
     async def head(self) -> Header:
-        """Return the newest block."""
         return self.header
 
     async def block(self, block_hash: bytes) -> Header:
@@ -97,7 +96,6 @@ class StubChain:
         return Fees(Wei(GWEI - 1), Wei(0))
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> list[Simulation]:
-        """Run views."""
         return [await self.simulate(call) for call in calls]
 
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:

@@ -31,7 +31,6 @@ TIMING = CeremonyTiming(join_s=20.0, step_s=6.0, linger_s=4.0)
 def honest(
     net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
 ) -> Sequence[CeremonyMessage]:
-    """Deliver the message unchanged."""
     return (message,)
 
 

@@ -49,7 +49,6 @@ class KeyedCommittee:
         return [SimpleNamespace(peer=peer, connected=True) for peer in self.answers]
 
     def serve(self, _protocol: str, handler: Any) -> None:
-        """Keep the handler of requests."""
         self.handler = handler
 
     async def request(self, peer: bytes, _protocol: str, _frame: bytes) -> bytes:

@@ -15,6 +15,5 @@ class Noble(LineProcess):
         super().__init__("node", Path(__file__).with_suffix(".mjs"), folder)
 
     def ask(self, command: str, **fields: Any) -> dict[str, Any]:
-        """Return the answer to one request."""
         self.tell(command=command, **fields)
         return self.read()

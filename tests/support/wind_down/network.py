@@ -272,7 +272,6 @@ class WindDownNetwork(PlannedNetwork):
         return {name: self._usd(name, await balance(at)) for name, at in self.tokens.items()}
 
     async def vault_usd(self, account: bytes) -> float:
-        """Return the dollars that the vault holds for an account."""
         return sum((await self.held(account)).values())
 
     def wallet_usd(self, address: bytes) -> float:

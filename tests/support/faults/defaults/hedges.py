@@ -82,12 +82,10 @@ class Hedger(Borrower):
         self.world.machine.configure(f'[exchanges.hyperliquid]\nurl = "{url}"\ntestnet = true')
 
     def set_price(self, dollars: float) -> None:
-        """See `User`."""
         super().set_price(dollars)
         self.hyperliquid.set_mark("ETH", round(Decimal(dollars), 2))
 
     def holdings(self) -> Holdings:
-        """See `User`."""
         return super().holdings().plus(_at_hyperliquid(self.hyperliquid))
 
     async def send_reserve(self) -> None:
@@ -100,7 +98,6 @@ class RallyHedger(Hedger):
     """The same pair, with an endangered short."""
 
     def price_of(self, dollars: float) -> float:
-        """See `User`."""
         return _mirrored(dollars)
 
 
@@ -128,12 +125,10 @@ class ExchangeHedger(Hedger):
         machine.configure(f'[exchanges.binance]\nurl = "{url}"\napi_key_file = "{key.name}"')
 
     def set_price(self, dollars: float) -> None:
-        """See `User`."""
         for venue in (self.long, self.hyperliquid):
             venue.set_mark("ETH", round(Decimal(dollars), 2))
 
     def holdings(self) -> Holdings:
-        """See `User`."""
         long, ether = self.long, self.long.size("ETH")
         dollars = long.equity + long.wallet["USDT"] - ether * long.price("ETH")
         return _at_hyperliquid(self.hyperliquid).plus(Holdings(float(dollars), float(ether)))
@@ -180,15 +175,12 @@ class ShortSeller(HomeUser):
         self.world.machine.configure(settings[settings.rindex("[exchanges.hyperliquid]") :])
 
     def price_of(self, dollars: float) -> float:
-        """See `User`."""
         return _mirrored(dollars)
 
     def set_price(self, dollars: float) -> None:
-        """See `User`."""
         self.market.exchange.set_mark("ETH", round(Decimal(dollars), 2))
 
     def holdings(self) -> Holdings:
-        """See `User`."""
         dollars = self.units(self.market.chain, self.market.usdc) / USD
         return _at_hyperliquid(self.market.exchange).plus(Holdings(dollars, self.gas_wei() / ETHER))
 

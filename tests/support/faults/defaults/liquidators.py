@@ -19,7 +19,6 @@ class Liquidator(Borrower):
         self.local = {**self.local, "venue add": "--set first_block=0"}
 
     def set_price(self, dollars: float) -> None:
-        """See `User`."""
         self.market.set_price(dollars)
 
     async def pass_minute(self) -> None:
@@ -30,7 +29,6 @@ class Liquidator(Borrower):
                 await trio.sleep(0.25)
 
     def holdings(self) -> Holdings:
-        """See `User`."""
         return self.funds()
 
 

@@ -69,7 +69,6 @@ class Borrower(HomeUser):
     )
 
     async def open_position(self) -> None:
-        """See `User`."""
         market, world = self.market, self.world
         self.wallet = Wallet(market.owner, market.key, {one.id: one for one in world.chains})
         (key := self.folder / "owner.key").touch(0o600)
@@ -102,7 +101,6 @@ class Borrower(HomeUser):
             self.market.stage.localize(self.world.machine.home)
 
     def set_price(self, dollars: float) -> None:
-        """See `User`."""
         self.market.set_price(dollars)
         if self.market.loan(self.venue).health < 1:
             self.market.liquidate(self.venue)
@@ -115,7 +113,6 @@ class Borrower(HomeUser):
         return Holdings(dollars, ether)
 
     def holdings(self) -> Holdings:
-        """See `User`."""
         loan = self.market.loan(self.venue)
         return self.funds().plus(Holdings(-loan.debt, loan.ether))
 

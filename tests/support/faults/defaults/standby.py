@@ -108,14 +108,12 @@ class Locker(User):
             return bool(await run_client(partial(exit_status, todays_program(), words)))
 
     def set_price(self, dollars: float) -> None:
-        """See `User`."""
         loan = self.market.loan()
         self.market.set_price(dollars)
         if loan.ether * dollars * THRESHOLD < -loan.dollars:
             self.market.liquidate()
 
     def holdings(self) -> Holdings:
-        """See `User`."""
         return self.market.loan().plus(Holdings(self.market.funds(), 0))
 
     async def meet_crash_fees(self) -> None:

@@ -52,7 +52,6 @@ class Violated(Exception):
 
 
 def require(holds: object, name: str, evidence: str) -> None:
-    """Raise `Violated` unless something holds."""
     if not holds:
         raise Violated(name, evidence)
 

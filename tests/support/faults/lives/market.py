@@ -130,7 +130,6 @@ class BorrowersMarket(Story):
         self.base.send(self._admin, feed, "set_answer(int256)", int(dollars * E8))
 
     def supply(self, venue: str, ether: float) -> None:
-        """Add collateral."""
         owner, units = raw(self.owner), int(ether * ETHER)
         if venue == AAVE:
             supply = "supply(address,uint256,address,uint16)"

@@ -85,7 +85,6 @@ class GroupClosing(Story):
         return await open_portfolio_margin_legs(world, self.binance, self.hyperliquid)
 
     def longs(self) -> Sequence[Decimal]:
-        """Return the size of each long leg."""
         return self.binance.wallet["ETH"], self.hyperliquid.traders[OWNER].ether
 
     def isolated_margins(self) -> Sequence[Decimal]:

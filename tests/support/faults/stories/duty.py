@@ -188,7 +188,6 @@ class OnDuty(Story):
         }
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
-        """Return the loss of the gas for fills."""
         return {"no-gas": without_gas([self.chain], self._admin, _hex(self._account))}
 
     async def _owner_requests(self, world: World, fault: Fault) -> None:
@@ -232,7 +231,6 @@ class OnDuty(Story):
         return self._hub.read(bonds, "stake(address)", self._keeper)[0]
 
     def progress(self, index: int) -> StandbyProgress:
-        """Return an order's state on the loan's chain."""
         order = self._orders[index].id(self.cluster.spec.id)
         return StandbyProgress(*self.chain.read(self._contracts[1], "progress(bytes32)", order))
 
@@ -267,5 +265,4 @@ class OnDuty(Story):
         return lacked_funds or (self._was_requested and len(names) > 1)
 
     def is_green(self, status: Mapping[str, Any]) -> bool:
-        """Return whether the member says that it is ready."""
         return bool(status["health"]["ready"])

@@ -134,14 +134,12 @@ class AaveLiquidation(Story):
         return {"price-moves": self._price_moves, "token-paused": self._token_paused}
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
-        """Return the loss of the liquidator's gas."""
         return {"no-gas": without_gas([self.base], self.admin, self.account, self._add_gas)}
 
     def _add_gas(self, wei: int) -> None:
         self.gas_wei += wei
 
     def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
-        """Return the failure of a remote signer."""
         return {"signer": AlertedFault(partial(node_faults.failing_signer, world))}
 
     async def _price_moves(self, world: World, fault: Fault) -> None:

@@ -122,7 +122,6 @@ class LocalRescue(Story):
     # The world
 
     def set_price(self, dollars: float) -> None:
-        """Set the oracle's price of ether."""
         self.price, self.lowest_price = dollars, min(self.lowest_price, dollars)
         self.base.send(self.admin, self.stage.feed.address, "set_answer(int256)", int(dollars * E8))
 
@@ -184,7 +183,6 @@ class LocalRescue(Story):
             self._allowed_usd = 0
 
     def repay_as_owner(self, amount: int) -> None:
-        """Send the owner's approval and repayment."""
         pool = self.stage.aave.pool.address
         self.base.send(self.owner, self.usdc, "approve(address,uint256)", pool, amount)
         repay = "repay(address,uint256,uint256,address)"

@@ -53,7 +53,6 @@ class MorphoLoans(LocalRescue):
         return {key: events[key] for key in events if key not in ("reserve-paused", "new-listing")}
 
     def repay_as_owner(self, amount: int) -> None:
-        """Send the owner's approval and repayment."""
         blue, (*addresses, lltv) = self.morpho.blue.address, self.morpho.market
         market = (*map(raw, addresses), lltv)
         self.base.send(self.owner, self.usdc, "approve(address,uint256)", blue, amount)

@@ -131,7 +131,6 @@ class OrderDeposit(Story):
         }
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
-        """Return the loss of the keeper's gas."""
         return {"no-gas": without_gas([self.chain], self.owner, self.account)}
 
     async def _price_moves(self, world: World, fault: Fault) -> None:

@@ -132,7 +132,6 @@ class OrderRescue(LocalRescue):
     instant_events = LocalRescue.instant_events | {"rival-repays"}
 
     async def deploy(self) -> None:
-        """Deploy `Protect` and the saver's funds."""
         harness = self.stage.harnesses[BASE]
         self.saver, self.rival = harness.accounts[self.saver_index], harness.accounts[OTHER_KEEPER]
         self._is_approved = True

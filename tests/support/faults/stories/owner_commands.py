@@ -120,7 +120,6 @@ class OwnerCommands(CommandStory):
         """Run the commands that come before the story, and return those of the story."""
 
     async def create_home(self, home: Path) -> None:
-        """Create a keeper's home with the story's chains."""
         options = "--standalone", "--quick-keys", "--mode=live"
         await self.world.machine.command("init", str(home), *options, *self._endpoints)
         if ARBITRUM in self.chains:
@@ -220,7 +219,6 @@ class OwnerCommands(CommandStory):
         return closing(GuardStore(Store((home or self.home) / "guard.db", read_only=True)))
 
     def orders(self, home: Path | None = None) -> Orders:
-        """Return the stored orders of each loan in turn."""
         with self.store(home) as store:
             return [signed for some in store.signed_orders().values() for signed in some]
 

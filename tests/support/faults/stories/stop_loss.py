@@ -56,7 +56,6 @@ class StopLoss(Member):
             await trio.sleep(ROUND_S)
 
     def truth(self, world: World) -> Truth:
-        """Read the positions."""
         stopped, other = self._positions(world)
         is_wrong = other != self._sizes[1] or (stopped != self._sizes[0] and not self._fell)
         unsafe = "a position was reduced before its stop was reached" if is_wrong else ""
