@@ -1,5 +1,6 @@
 """Start the three chains with their tokens and feeds, and run `keeper` commands against them."""
 
+import itertools
 import os
 import subprocess
 import tempfile
@@ -95,9 +96,11 @@ class World:
         chain.send(self.contracts[chain.id]["ETH"], report)
 
     async def run_feed(self, chain: Testnet) -> None:
-        while True:
+        """Publish at each heartbeat. One falls just before the story, which begins at `FINAL_S`."""
+        heartbeat_s = HEARTBEATS_S[chain.id]
+        for pause_s in itertools.chain([min(heartbeat_s, FINAL_S)], itertools.repeat(heartbeat_s)):
             self.publish(chain)
-            await trio.sleep(HEARTBEATS_S[chain.id])
+            await trio.sleep(pause_s)
 
     async def wait_for_finality(self) -> None:
         """Wait with the member stopped, which saves CPU time, and let it catch up."""
@@ -182,7 +185,7 @@ def run_on_testnets[T](folder: Path, story: Callable[[World], Awaitable[T]]) -> 
                 for chain in world.chains.values():
                     serve(chain.port, chain.answer, _LATENCY_S)
                     nursery.start_soon(world.run_feed, chain)
-                await trio.sleep(FINAL_S)
+                await trio.sleep(FINAL_S + 30)
                 result = await story(world)
                 if world.member is not None:
                     await world.member.stop()
