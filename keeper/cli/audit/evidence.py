@@ -1,10 +1,7 @@
 """`keeper audit evidence`: proof of equivocation, which is two conflicting votes of one member.
 
-    list     the evidence that this node stored
-    verify   check a stored pair of votes, or one from a file, against its committee
-    submit   send a pair to the Bonds contract, which slashes the member and pays the reporter
-
-The evidence requires no trust in this node: the contract recovers the signer from both votes.
+The evidence requires no trust in this node: the contract recovers the signer from both votes. It
+then slashes that member, and pays the reporter.
 """
 
 from contextlib import closing

@@ -1,11 +1,5 @@
 """`keeper network`: deploy your own network on public chains.
 
-    new       write a commented plan file for your chains
-    verify    check the plan before paying for it; after `deploy`, check the contracts too
-    deploy    deploy the contracts on every chain, and write the descriptor for keepers and traders
-    found     check the first ceremony's signed record, and register its key on every chain
-    costs     a member's monthly cost and break-even volume
-
 Repeat an interrupted deployment to resume it. A plan's `ledgers` are its Bitcoin-family chains,
 which get no contracts.
 """

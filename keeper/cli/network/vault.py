@@ -1,11 +1,5 @@
 """`keeper network vault`: inspect a chain's vault, and migrate its balances to a successor.
 
-    new         deploy this release's vault with the limits of the current one
-    guard       put it under the chain's breaker: vote first, and repeat after the delay
-    hand-over   cast this member's vote for it; a quorum of votes starts the delay
-    show        list every vault with its balances, successor and migration time
-    move        migrate the balances that keepers have not moved, after the delay
-
 Keepers follow the migration automatically, and network.json does not change. A network with older
 contracts gets no new vault, but can finish or cancel a migration that its members have decided.
 

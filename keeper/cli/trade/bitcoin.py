@@ -1,11 +1,5 @@
 """`keeper trade bitcoin`: deposit and withdraw bitcoin or litecoin as collateral.
 
-key        generate an exit key, which can spend the deposits without the keepers
-register   register the exit key on the hub, once
-address    show the deposit address and the descriptor to keep
-ask        request a withdrawal on the hub
-exit       spend outputs that have not moved for 90 days; needs a full node and the exit key
-
 The descriptor (`line`) is the address's Bitcoin output descriptor, which `exit` needs too. `ledger`
 is set only for a Bitcoin-family chain, and names it. `index` selects one of an owner's margin
 accounts.

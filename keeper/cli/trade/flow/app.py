@@ -1,19 +1,10 @@
-"""`keeper trade flow plan | check | reduce | draft | open | lock | status | trace | pay | escape`.
+"""`keeper trade flow`: plan, open, follow and end atomic flows.
 
-    plan     find the best route from offers.json, and write legs.json (plan.py)
-    check    verify plan.json, and that flow.json implements it (check.py)
-    reduce   write legs.json that reduces an account's positions at all venues (reduce.py)
-    draft    add deadlines to legs.json, and write the flow.json that all payers share
-    open     show a flow's id; with a payer's key, place its deposits, or lock if there are none
-    lock     lock a payer's legs once all deposits are placed
-    status   the flows in the latest finalized cut: legs, outcome and settlement on each chain
-    trace    one flow's legs and archived outcomes
-    pay      pay out settled legs and forfeited deposits; any account may call it
-    escape   reclaim legs after days without an outcome
+    offers.json or an account ─▶ legs.json ─▶ flow.json ─▶ open ─▶ lock ─▶ pay, or escape
 
 Each payer first pledges (places a deposit, by `arm_by`) and then locks its amount in escrow (the
 contract's `prepare`, by `lock_by`). A leg is late, and loses its deposit, if its payer fails to
-lock although all deposits were placed and another payer has locked.
+lock although all deposits were placed and another payer has locked. Any account may call `pay`.
 
 A flow needs no announcement: keepers observe its legs and decide once all of them are present.
 """

@@ -1,12 +1,7 @@
 """`keeper trade intent`: state an outcome, and track it.
 
-deliver, withdraw, hold, protect, resume   intents from flags (outcomes.py)
-open                                       an ERC-7683 order from a file (flows/order_file.py)
-sign, open-for                             the same without gas for its user (gasless.py)
-status                                     your intents, or with a home every certified order
-escape, collect                            recover tokens without keepers, or after a failed payout
-
-A filler delivers the output from its own funds and is then paid the order's input.
+`open` takes an ERC-7683 order from a file (flows/order_file.py). A filler delivers the output from
+its own funds and is then paid the order's input.
 """
 
 from collections.abc import Mapping
