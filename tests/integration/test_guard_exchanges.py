@@ -59,6 +59,12 @@ def desk(tmp_path, monkeypatch):
         yield SimpleNamespace(hyperliquid=hyperliquid, **exchanges)
 
 
+@pytest.fixture
+def terminal(monkeypatch):
+    tty = SimpleNamespace(isatty=lambda: True)
+    monkeypatch.setattr("keeper.cli.guard.groups.sys", SimpleNamespace(stdin=tty, stderr=tty))
+
+
 def test_the_limit_of_an_exchange_account_fits_its_position(desk):
     desk.bybit.open("ETH", -200)
     guard("bybit")
@@ -67,14 +73,10 @@ def test_the_limit_of_an_exchange_account_fits_its_position(desk):
     assert loss < int(row["max"].strip("$").replace(",", "")) < 2 * loss
 
 
-def test_a_terminal_is_asked_for_the_grace_period_unless_it_is_stated(desk, monkeypatch):
+def test_a_terminal_is_asked_for_the_grace_period_unless_it_is_stated(desk, terminal):
     desk.bybit.open("ETH", -50)
     desk.binance.open("ETH", 50)
     guard("binance", "bybit")
-    terminal = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr(
-        "keeper.cli.guard.groups.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
-    )
     words = "guard", "pair", "binance:ETH", "bybit:ETH"
     asked = run(*words, typed="soon\nnever\n").stderr
     for text in ("experimental", "stop order", "cannot read it", "not a duration"):
@@ -84,14 +86,10 @@ def test_a_terminal_is_asked_for_the_grace_period_unless_it_is_stated(desk, monk
     assert answer("guard", "pairs")[0]["grace_s"] == 900
 
 
-def test_a_terminal_is_asked_before_very_unequal_sides_are_declared(desk, monkeypatch):
+def test_a_terminal_is_asked_before_very_unequal_sides_are_declared(desk, terminal):
     desk.bybit.open("ETH", -50)
     desk.binance.open("ETH", 10)
     guard("binance", "bybit")
-    terminal = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr(
-        "keeper.cli.guard.groups.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
-    )
     words = "guard", "pair", "binance:ETH", "bybit:ETH", "--grace=0"
     refused = run(*words, "--target-delta=-40", typed="\n")
     assert "changes your net size by +20 ETH ($40,000)" in refused.stderr
@@ -123,10 +121,8 @@ def test_other_assets_are_paired_by_their_ticker_or_by_a_stated_ratio(desk):
     desk.binance.open("ETH", 50)
     guard("hyperliquid", "binance")
     (stock,) = answer("guard", "pair", "hyperliquid:xyz:TSLA", "binance:TSLA")
-    assert (stock["pair"], stock["delta_uusd"]) == (
-        "binance:TSLA / hyperliquid/xyz:cross:xyz:TSLA",
-        0,
-    )
+    assert stock["pair"] == "binance:TSLA / hyperliquid/xyz:cross:xyz:TSLA"
+    assert stock["delta_uusd"] == 0
     for leg in ("binance:HYPE", "binance:HYPE=1"):
         assert "it is 0.025" in str(run("guard", "pair", "binance:ETH", leg).exception)
     _, stated = answer("guard", "pair", "binance:HYPE=0.025", "binance:ETH")
@@ -158,11 +154,9 @@ def test_lighter_is_shown_and_guarded_without_any_action(desk, tmp_path):
             file.write(f'[exchanges.lighter]\nurl = "{url}"\n')
         (shown,) = answer("portfolio", OWNER, "--venue", "lighter")["accounts"]
         assert "only reads Lighter" in str(answer("guard", "add", OWNER, "--venue", "lighter"))
-    assert (shown["maintenance_uusd"], shown["distance_ppm"], shown["mismatch"]) == (
-        240 * 10**6,
-        86_956,
-        None,
-    )
+    assert shown["maintenance_uusd"] == 240 * 10**6
+    assert shown["distance_ppm"] == 86_956
+    assert shown["mismatch"] is None
 
 
 def test_coins_are_guarded_only_by_name_and_hedge_a_short_elsewhere(desk):
@@ -170,11 +164,8 @@ def test_coins_are_guarded_only_by_name_and_hedge_a_short_elsewhere(desk):
     desk.hyperliquid.open(OWNER, "BTC", 1)
     desk.okx.open("ETH", -10)
     guard("hyperliquid", "hyperliquid/spot", "okx")
-    assert {row["venue"] for row in answer("guard", "list")} == {
-        "hyperliquid",
-        "hyperliquid/spot",
-        "okx",
-    }
+    venues = {row["venue"] for row in answer("guard", "list")}
+    assert venues == {"hyperliquid", "hyperliquid/spot", "okx"}
     (group,) = answer("guard", "pair", "hyperliquid/spot:ETH", "okx:ETH")
     assert (group["declared"], "no agent wallet" in group["state"]) == ("+10 ETH / -10 ETH", True)
     assert "+10 UETH spot" in str(answer("guard", "explain", OWNER, "--venue", "hyperliquid/spot"))

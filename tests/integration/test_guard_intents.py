@@ -219,11 +219,9 @@ async def test_an_order_stays_until_a_swap_reaches_the_largest_debt(
     anvil_binary, tmp_path, monkeypatch
 ):
     async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
-        owner, usdc, home = (
-            stage.harnesses[BASE].accounts[OWNER],
-            stage.usdc[BASE],
-            tmp_path / "home",
-        )
+        owner = stage.harnesses[BASE].accounts[OWNER]
+        usdc = stage.usdc[BASE]
+        home = tmp_path / "home"
         add = "guard", "add", owner, f"--key={tmp_path / 'key'}"
         await stage.aave.borrow(owner, stage.weth, 100 * ETHER, usdc, 3_000 * USD)
         await keeper(*add, "--funds=USDC")

@@ -39,24 +39,25 @@ def account_of(it):
 
 
 @asynccontextmanager
-async def guard_with_all_funds(it, mode, *, has_permit):
-    """Yield a guard and its executor. It has the owner's order, and the keeper's USDC and WETH."""
-    env, book = it.env, GuardStore(store := Store(":memory:"))
-    account = account_of(it)
-    signed = await it.approved(it.order(Funds(Source.TOKEN, env.usdc.raw)))
-    own = it.order(Funds(Source.TOKEN, env.weth.raw), owner=it.keeper, limits=ETHER_LIMITS)
-    await env.usdc.tx("mint", it.keeper, 20_000 * USD)
-    await env.weth.tx("mint", it.keeper, 5 * ETHER)
-    book.save_account(account)
-    book.save_signed(account, signed, SignedProtectOrder(own))
-    if has_permit:
-        book.permit(digest(signed.order))
-    guard, executor, chains = guard_of(env, {}, (), book, store, mode)
-    try:
-        with closing(guard):
-            yield guard, executor
-    finally:
-        await closed(chains)
+async def guard_with_all_funds(anvil_binary, mode, *, has_permit):
+    """Yield a loan, its guard and the executor. Both the owner and the keeper have funds."""
+    async with loaned(anvil_binary) as it:
+        env, book = it.env, GuardStore(store := Store(":memory:"))
+        account = account_of(it)
+        signed = await it.approved(it.order(Funds(Source.TOKEN, env.usdc.raw)))
+        own = it.order(Funds(Source.TOKEN, env.weth.raw), owner=it.keeper, limits=ETHER_LIMITS)
+        await env.usdc.tx("mint", it.keeper, 20_000 * USD)
+        await env.weth.tx("mint", it.keeper, 5 * ETHER)
+        book.save_account(account)
+        book.save_signed(account, signed, SignedProtectOrder(own))
+        if has_permit:
+            book.permit(digest(signed.order))
+        guard, executor, chains = guard_of(env, {}, (), book, store, mode)
+        try:
+            with closing(guard):
+                yield it, guard, executor
+        finally:
+            await closed(chains)
 
 
 @asynccontextmanager
@@ -71,9 +72,10 @@ async def in_a_crash(it, guard, executor):
 
 
 async def test_shadow_mode_executes_the_signed_order_and_spares_the_keepers_funds(anvil_binary):
-    async with (
-        loaned(anvil_binary) as it,
-        guard_with_all_funds(it, Mode.SHADOW, has_permit=True) as (guard, executor),
+    async with guard_with_all_funds(anvil_binary, Mode.SHADOW, has_permit=True) as (
+        it,
+        guard,
+        executor,
     ):
         usdc = it.env.usdc
         await usdc.tx("transfer", it.harness.deployer, 11_500 * USD, sender=it.owner)
@@ -97,9 +99,10 @@ async def test_a_keeper_that_may_not_use_its_orders_sends_nothing_and_is_not_rea
     anvil_binary, mode, has_permit
 ):
     """An order without a permit is one that an earlier release has stored."""
-    async with (
-        loaned(anvil_binary) as it,
-        guard_with_all_funds(it, mode, has_permit=has_permit) as (guard, executor),
+    async with guard_with_all_funds(anvil_binary, mode, has_permit=has_permit) as (
+        it,
+        guard,
+        executor,
     ):
         await guard.inspect()
         (status,) = guard.statuses()
@@ -115,9 +118,10 @@ async def test_a_keeper_that_may_not_use_its_orders_sends_nothing_and_is_not_rea
 
 
 async def test_shadow_mode_drops_a_payment_that_live_mode_left_open(anvil_binary):
-    async with (
-        loaned(anvil_binary) as it,
-        guard_with_all_funds(it, Mode.SHADOW, has_permit=True) as (guard, executor),
+    async with guard_with_all_funds(anvil_binary, Mode.SHADOW, has_permit=True) as (
+        it,
+        guard,
+        executor,
     ):
         anvil, key = it.harness.anvil, b"\1" * 32
         data = calldata("transfer(address,uint256)", raw(it.owner), 20_000 * USD)
@@ -139,10 +143,7 @@ async def test_shadow_mode_drops_a_payment_that_live_mode_left_open(anvil_binary
 
 
 async def test_one_permit_covers_the_orders_that_an_earlier_release_stored(anvil_binary):
-    async with (
-        loaned(anvil_binary) as it,
-        guard_with_all_funds(it, Mode.SHADOW, has_permit=True) as (guard, _),
-    ):
+    async with guard_with_all_funds(anvil_binary, Mode.SHADOW, has_permit=True) as (it, guard, _):
         account = account_of(it)
         earlier = it.order(Funds(Source.TOKEN, it.env.weth.raw), limits=ETHER_LIMITS)
         guard.store.save_signed(account, SignedProtectOrder(earlier))
@@ -152,10 +153,7 @@ async def test_one_permit_covers_the_orders_that_an_earlier_release_stored(anvil
 
 
 async def test_a_funded_keeper_in_shadow_mode_is_not_ready(anvil_binary):
-    async with (
-        loaned(anvil_binary) as it,
-        guard_with_all_funds(it, Mode.SHADOW, has_permit=False) as (guard, _),
-    ):
+    async with guard_with_all_funds(anvil_binary, Mode.SHADOW, has_permit=False) as (it, guard, _):
         account = account_of(it)
         orders = guard.store.signed_orders()[account.key]
         guard.store.remove_signed(account, *(digest(one.order) for one in orders))

@@ -28,16 +28,21 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 HOSTILE = Path(__file__).parents[1] / "contracts/hostile"
 
 
+async def false_pool(env):
+    code = compile_code((HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode"))
+    false = await env.harness.deploy(code["abi"], code["bytecode"], env.usdc.address)
+    await env.usdc.tx("mint", false.address, 100_000 * USD)
+    return false
+
+
 async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
         harness = env.harness
         owner, guard, outsider = (harness.accounts[index] for index in (OWNER, GUARD, OUTSIDER))
         unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
-        share, pool = (
-            await env.aave.a_token(env.weth),
-            await env.dex.pool(env.weth, env.usdc),
-        )
+        share = await env.aave.a_token(env.weth)
+        pool = await env.dex.pool(env.weth, env.usdc)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
 
         async def order(signer=OWNER, **changes):
@@ -61,11 +66,7 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         )
         assert await why(await order(allow_full=True), 99_000) == ""
 
-        code = compile_code(
-            (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
-        )
-        false = await harness.deploy(code["abi"], code["bytecode"], env.usdc.address)
-        await env.usdc.tx("mint", false.address, 100_000 * USD)
+        false = await false_pool(env)
         for bps, expected in ((10_099, ""), (10_101, "slippage exceeded")):
             await false.tx("prepare", 1_000 * ETHER // 1_900 * bps // 10_000, b"", False)
             reason = await why(basic, 1_000, venue=false.address)
@@ -136,11 +137,7 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
         )
         assert await received() == pytest.approx(1_000, abs=0.01)
 
-        code = compile_code(
-            (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
-        )
-        false = await harness.deploy(code["abi"], code["bytecode"], env.usdc.address)
-        await env.usdc.tx("mint", false.address, 100_000 * USD)
+        false = await false_pool(env)
         await false.tx("prepare", ETHER // 2 * 10_101 // 10_000, b"", False)
         assert "slippage exceeded" in await why(hedge, 1_000 * USD, false.address)
         assert "maximum sale exceeded" in await why(hedge, 4_100 * USD)

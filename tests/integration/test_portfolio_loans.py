@@ -5,13 +5,11 @@ import pytest
 from keeper.devnet.hyperliquid.server import serve
 from keeper.guard.portfolio import PortfolioOptions, fetch_portfolio
 from keeper.venues.loans import market
-from tests.support.anvil import anvil_binary
 from tests.support.protocols.lending import CACHE, ETHER, USD, lending
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.morpho_lists import morpho_lists
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 
 
 async def test_loans_agree_with_the_contracts(anvil_binary, monkeypatch):
@@ -61,10 +59,8 @@ async def test_loans_agree_with_the_contracts(anvil_binary, monkeypatch):
         for person, accounts, trips in ((saver, ["supplied"], 3), ("0x" + "12" * 20, [], 2)):
             reads.clear()
             portfolio = await fetch_portfolio(person, options)
-            assert ([account.name for account in portfolio.accounts], len(reads)) == (
-                accounts,
-                trips,
-            )
+            assert [account.name for account in portfolio.accounts] == accounts
+            assert len(reads) == trips
             assert [row["size"] for row in portfolio.to_json()["net_delta"]] == ["3"] * len(
                 accounts
             )

@@ -15,13 +15,11 @@ from keeper.liquidator.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
 from keeper.venues.lending.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.venue_runner import CHAIN, keeper_at
 from tests.support.protocols.aave_borrowers import Crowd, action, compiled
 from tests.support.protocols.lending import E8, ETHER, USD, open_emode
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 DERIVED = """
 # pragma version 0.4.3
 interface Feed:
@@ -66,11 +64,9 @@ class Env:
         ]
 
     def random_position(self, member):
-        market, amount, used = (
-            self.made,
-            self.rng.randrange(ETHER // 10, ETHER),
-            self.rng.uniform(0.5, 0.99),
-        )
+        market = self.made
+        amount = self.rng.randrange(ETHER // 10, ETHER)
+        used = self.rng.uniform(0.5, 0.99)
         if self.rng.random() < 0.3:
             return self.position(
                 member, self.staked, amount, market.weth, int(amount * 1.116 * used), 1

@@ -16,13 +16,11 @@ from keeper.liquidator.execution import ActStore, StartedAct, StoredCall
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from policies.api import Act, Skip
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.venue_runner import CHAIN, Keeper, keeper_at
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD, open_emode
 from tests.support.protocols.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 ANYBODY = ("--auto-impersonate",)
 DEBTS = (500, 1_000, 1_500, 2_500, 5_000, 20_000, 100_000)
 HEALTHS = (98, 96, 94, 92, 90, 88, 86, 80)
@@ -33,6 +31,15 @@ async def funded_account(keeper: Keeper, number: int) -> str:
     borrower = str(to_checksum_address((0xD0000 + number).to_bytes(20, "big")))
     await keeper.made.harness.anvil.rpc.call("anvil_setBalance", [borrower, hex(10 * ETHER)])
     return borrower
+
+
+async def unsafe_loan(keeper: Keeper, own_usdc: int = 0) -> None:
+    """Make account 2 liquidatable, and give the keeper dollars of its own."""
+    market, accounts = keeper.made, keeper.made.harness.accounts
+    await market.aave.borrow(accounts[2], market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+    if own_usdc:
+        await market.usdc.tx("mint", accounts[6], own_usdc * USD)
+    await market.fall(1_890)
 
 
 def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
@@ -188,17 +195,13 @@ async def test_collateral_that_an_earlier_release_left_unsold_is_sold(
     async with keeper_at(anvil_binary) as keeper:
         market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         user, me = harness.accounts[2], harness.accounts[6]
-        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
-        await market.usdc.tx("mint", me, 20_000 * USD)
+        await unsafe_loan(keeper, own_usdc=20_000)
         await market.usdc.tx("approve", market.aave.pool.address, 20_000 * USD, sender=me)
-        await market.fall(1_890)
         venue = await keeper.venue()
         venue.shadow = True
         view, decided = await keeper.decided(venue, [user])
-        started, acts = (
-            StartedAct(decided[user], view.view, Wei(ETHER // 10)),
-            ActStore(store, "one"),
-        )
+        started = StartedAct(decided[user], view.view, Wei(ETHER // 10))
+        acts = ActStore(store, "one")
         (first, sale), task = started.plan().steps, started.act.task
         signature = "liquidationCall(address,address,address,uint256,bool)"
         arguments = market.weth.raw, market.usdc.raw, bytes.fromhex(user[2:]), started.act.size
@@ -219,9 +222,8 @@ async def test_a_crash_during_an_atomic_liquidation_costs_nothing(anvil_binary: 
     async with keeper_at(anvil_binary) as keeper:
         market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         await keeper.helper()
-        user, me = harness.accounts[2], harness.accounts[6]
-        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
-        await market.fall(1_890)
+        me = harness.accounts[6]
+        await unsafe_loan(keeper)
         real_receipt = keeper.chain.receipt
 
         async def dying(transaction: bytes) -> Any:
@@ -249,11 +251,8 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
 ) -> None:
     """A keeper without funds sees its profit; endpoints that cannot simulate are named."""
     async with keeper_at(anvil_binary) as keeper:
-        market, harness, simulate = keeper.made, keeper.made.harness, keeper.chain.simulate
-        await market.aave.borrow(
-            harness.accounts[2], market.weth, 10 * ETHER, market.usdc, 15_900 * USD
-        )
-        await market.fall(1_890)
+        harness, simulate = keeper.made.harness, keeper.chain.simulate
+        await unsafe_loan(keeper)
 
         async def ignores(call: Read, at: Any = None) -> Any:
             return await simulate(replace(call, code=b""), at)
@@ -291,10 +290,8 @@ async def test_a_live_keeper_deploys_the_helper_once_and_risks_none_of_its_token
 ) -> None:
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
-        user, me, rpc = harness.accounts[2], harness.accounts[6], harness.anvil.rpc
-        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
-        await market.usdc.tx("mint", me, 20_000 * USD)
-        await market.fall(1_890)
+        me, rpc = harness.accounts[6], harness.anvil.rpc
+        await unsafe_loan(keeper, own_usdc=20_000)
         await rpc.call("anvil_setBalance", [me, "0x0"])
         async with keeper.runner(keeper.section()) as runner:
             await keeper.mine_until(lambda: f"gas to {me.lower()}" in runner.status()["trouble"])
@@ -310,10 +307,8 @@ async def test_collateral_is_kept_only_by_choice_and_with_a_bounded_allowance(
 ) -> None:
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
-        user, me, rpc = harness.accounts[2], harness.accounts[6], harness.anvil.rpc
-        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
-        await market.usdc.tx("mint", me, 10**6 * USD)
-        await market.fall(1_890)
+        me, rpc = harness.accounts[6], harness.anvil.rpc
+        await unsafe_loan(keeper, own_usdc=10**6)
         async with keeper.runner(keeper.section(sales=None)) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
             assert "`keep_collateral = true` in [venues.one]" in runner.status()["trouble"]

@@ -4,7 +4,6 @@ import pytest
 
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.venue_runner import keeper_at
 from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import E8, ETHER, USD
@@ -12,7 +11,6 @@ from tests.support.protocols.stand_in_tokens import SHARE
 from tests.support.transport import json_response, params_of, path_of, replace_transport
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 
 
 def swap_api(share, usdc, sandbox_of):
@@ -22,10 +20,8 @@ def swap_api(share, usdc, sandbox_of):
         path, params = path_of(request), params_of(request)
         assert (request.headers["0x-api-key"], request.headers["0x-version"]) == ("secret", "v2")
         assert path.startswith("/swap/allowance-holder/")
-        assert (params["sellToken"], params["buyToken"]) == (
-            share.address.lower(),
-            usdc.address.lower(),
-        )
+        assert params["sellToken"] == share.address.lower()
+        assert params["buyToken"] == usdc.address.lower()
         amount = int(params["sellAmount"])
         body = {"liquidityAvailable": True, "buyAmount": str(amount * 1_885 // 10**12)}
         if path.endswith("quote"):

@@ -45,6 +45,7 @@ each_exchange = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.kin
 
 
 OFFSET = "outside the group offset it"
+ISOLATED = {StandInBinance: "/ETHUSDT", StandInOkx: "/ETH-USDT-SWAP"}
 
 
 @pytest.fixture
@@ -77,6 +78,26 @@ async def hedge(env, *longs, margin=50_000, coin="ETH", one_sided=False):
     return declare(env, *longs, short, coin=coin, one_sided=one_sided)
 
 
+async def pair_at(env, kind, cash=50_000, **short):
+    """Hedge a long of 50 ETH at an exchange, and return that exchange."""
+    exchange, leg = long_at(env, kind, cash)
+    await hedge(env, leg, **short)
+    return exchange
+
+
+async def isolated_pair(env, kind, limit):
+    """Hedge an isolated long with little margin and no free cash, and return its exchange."""
+    exchange, long = long_at(env, kind, 0, name=ISOLATED[kind], margin=4_000)
+    env.guard(SHORT, long.venue, limit=limit)
+    await hedge(env, long)
+    return exchange
+
+
+def coins_at(env, venue):
+    """Guard an account, and return its 50 ETH as a leg."""
+    return GroupLeg(env.guard(SHORT, venue).key, venue, Decimal(50), spot=True)
+
+
 def declare(env, *legs, coin="ETH", one_sided=False):
     group = HedgeGroup(
         b"g", coin, legs, 500 * USD, one_sided=one_sided, always_wait=not one_sided, grace_s=0
@@ -99,6 +120,10 @@ def freeze_positions(exchange):
     exchange.alter = lambda request, body: (
         first.setdefault("list", body) if is_positions(request) else body
     )
+
+
+def rename_in_answers(exchange, old, new):
+    exchange.alter = lambda _, body: json.loads(json.dumps(body).replace(old, new))
 
 
 def change_totals(exchange, change):
@@ -128,8 +153,7 @@ def matched(env, *exchanges):
 async def test_a_follower_stays_inside_the_price_band_while_the_price_rises(
     autojump_clock, env, kind
 ):
-    exchange, leg = long_at(env, kind)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, kind, margin=10_000)
 
     def rise(request):
         exchange.listings["ETH"].mark += is_order(request)
@@ -148,8 +172,7 @@ async def test_a_follower_stays_inside_the_price_band_while_the_price_rises(
 async def test_the_other_leg_follows_each_fill_without_waiting_for_the_next_poll(
     autojump_clock, env, kind
 ):
-    exchange, leg = long_at(env, kind, 4_000)
-    await hedge(env, leg)
+    exchange = await pair_at(env, kind, 4_000)
     async with env.running() as guard:
         await trio.sleep(5)
         for price in (1_960, 1_950, 1_940):
@@ -219,8 +242,7 @@ async def test_a_pair_on_other_collateral_is_left_alone(autojump_clock, env, kin
 @each_exchange
 @pytest.mark.parametrize("empty_s", [1, 60])
 async def test_an_empty_list_of_positions_closes_nothing(autojump_clock, env, kind, empty_s):
-    exchange, leg = long_at(env, kind)
-    await hedge(env, leg)
+    exchange = await pair_at(env, kind)
     empty = {"bybit": {"retCode": 0, "result": {"list": []}}, "okx": {"code": "0", "data": []}}
     began = []
 
@@ -242,8 +264,7 @@ async def test_an_empty_list_of_positions_closes_nothing(autojump_clock, env, ki
 async def test_one_reading_without_a_position_closes_nothing_even_if_it_is_consistent(
     autojump_clock, env
 ):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance)
     async with env.running():
         await trio.sleep(5)
         positions, exchange.positions = exchange.positions, {}
@@ -256,8 +277,7 @@ async def test_one_reading_without_a_position_closes_nothing_even_if_it_is_consi
 
 
 async def test_positions_from_before_a_fill_do_not_repeat_the_order(autojump_clock, env):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance)
     freeze_positions(exchange)
     async with env.running():
         env.exchange.deleverage(SHORT, "ETH", 10)
@@ -305,8 +325,7 @@ async def test_a_read_only_key_protects_nothing_and_holds_back_the_other_side(
 
 
 async def test_a_refused_test_order_holds_back_the_other_side_until_one_passes(autojump_clock, env):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, StandInBinance, margin=10_000)
     refusal = 400, {}, {"code": -4400, "msg": "Trading is restricted."}
     exchange.intercept = lambda request: refusal if request.path.endswith("test") else None
     async with env.running() as guard:
@@ -442,8 +461,7 @@ async def test_a_group_is_degraded_until_an_order_test_passes(
 
 
 async def test_the_other_leg_does_not_wait_for_hyperliquids_list_of_fills(autojump_clock, env):
-    exchange, leg = long_at(env, StandInOkx)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, StandInOkx, margin=10_000)
     post, asked = env.wire.transport, trio.Event()
 
     async def without_fills(request):
@@ -539,8 +557,7 @@ async def test_a_stop_order_is_followed_at_once_and_is_no_liquidation(
 
 
 async def test_a_group_whose_sides_were_both_reversed_still_follows(autojump_clock, env):
-    exchange, leg = long_at(env, StandInOkx)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInOkx)
     async with env.running():
         await trio.sleep(5)
         exchange.open("ETH", -50)
@@ -566,8 +583,7 @@ async def test_coins_are_sold_when_their_short_is_reduced(autojump_clock, env, k
     balances = exchange.wallet if kind is StandInBinance else exchange.coins
     balances["ETH"], exchange.pooled = Decimal(50), False
     env.others.append(exchange)
-    account = env.guard(SHORT, f"{kind.kind}/spot")
-    await hedge(env, GroupLeg(account.key, account.venue, Decimal(50), spot=True), margin=10_000)
+    await hedge(env, coins_at(env, f"{kind.kind}/spot"), margin=10_000)
     async with env.running() as guard:
         await trio.sleep(5)
         assert {status.protection.state for status in guard.statuses()} == {"protected"}
@@ -584,8 +600,7 @@ async def test_coins_are_sold_when_their_short_is_reduced(autojump_clock, env, k
 async def test_coins_on_hyperliquid_follow_their_short(autojump_clock, env, mode, venue):
     trader = env.exchange.traders[SHORT]
     trader.mode, trader.ether = mode, Decimal(50)
-    account = env.guard(SHORT, f"hyperliquid{venue}")
-    await hedge(env, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
+    await hedge(env, coins_at(env, f"hyperliquid{venue}"))
     async with env.running():
         await trio.sleep(5)
         env.exchange.deleverage(SHORT, "ETH", 20)
@@ -593,13 +608,11 @@ async def test_coins_on_hyperliquid_follow_their_short(autojump_clock, env, mode
     assert trader.ether == 30
 
 
-async def coins_at_binance(env, in_earn=0):
+async def coins_at_binance(env):
     """Hedge 50 ETH of Binance's spot wallet, and return the wallet."""
     env.others.append(exchange := StandInBinance(now))
-    exchange.wallet["ETH"], exchange.wallet["LDETH"] = Decimal(50), Decimal(in_earn)
-    account = env.guard(SHORT, "binance/spot")
-    leg = GroupLeg(account.key, account.venue, Decimal(50), spot=True)
-    await hedge(env, leg)
+    exchange.wallet["ETH"], exchange.wallet["LDETH"] = Decimal(50), Decimal(0)
+    await hedge(env, coins_at(env, "binance/spot"))
     return exchange.wallet
 
 
@@ -625,8 +638,7 @@ async def test_coins_in_earn_do_not_shrink_with_another_leg_of_their_side(
 ):
     exchange, long = long_at(env, StandInBinance)
     exchange.wallet["ETH"] = Decimal(50)
-    account = env.guard(SHORT, "binance/spot")
-    await hedge(env, long, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
+    await hedge(env, long, coins_at(env, "binance/spot"))
     async with env.running():
         await trio.sleep(4)
         exchange.wallet["ETH"], exchange.wallet["LDETH"] = Decimal(50 - moved), Decimal(moved)
@@ -656,8 +668,8 @@ async def test_an_empty_list_of_balances_is_no_sale(autojump_clock, env, monkeyp
     trader.ether = Decimal(50)
     if venue == "hyperliquid":
         trader.mode = "portfolioMargin"
-    account = env.guard(SHORT, venue)
-    await hedge(env, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
+    leg = coins_at(env, venue)
+    await hedge(env, leg)
     empty = {"/api/v3/account": (200, {}, {"balances": []}), "/papi/v1/balance": (200, {}, [])}
     async with env.running() as guard:
         await trio.sleep(5)
@@ -668,7 +680,7 @@ async def test_an_empty_list_of_balances_is_no_sale(autojump_clock, env, monkeyp
         )
         await trio.sleep(40)
         assert env.size(SHORT) == -50
-        protection = guard.status_of(account.key).protection
+        protection = guard.status_of(leg.account).protection
         assert protection.state != "protected"
         assert "no balance" in protection.reason
 
@@ -692,14 +704,14 @@ def emptied(value, key):
 async def test_an_empty_list_within_a_balance_is_no_sale(autojump_clock, env, kind, name, key):
     env.others.append(exchange := kind(now))
     exchange.pooled, exchange.coins["ETH"] = not name, Decimal(50)
-    account = env.guard(SHORT, kind.kind + name)
-    await hedge(env, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
+    leg = coins_at(env, kind.kind + name)
+    await hedge(env, leg)
     async with env.running() as guard:
         await trio.sleep(5)
         exchange.alter = lambda _, body: emptied(body, key)
         await trio.sleep(35)
         assert env.size(SHORT) == -50
-        assert guard.status_of(account.key).protection.state != "protected"
+        assert guard.status_of(leg.account).protection.state != "protected"
 
 
 @pytest.mark.parametrize("kind", [StandInBybit, StandInOkx])
@@ -777,8 +789,7 @@ async def test_an_isolated_leg_gets_its_released_margin_back_or_is_reduced_once(
             "request" * (not returns and "ntli" in body.get("action", ()))
         )
     else:
-        name = "/ETHUSDT" if kind is StandInBinance else "/ETH-USDT-SWAP"
-        exchange, long = long_at(env, kind, 0, name=name, margin=4_000)
+        exchange, long = long_at(env, kind, 0, name=ISOLATED[kind], margin=4_000)
         account = env.guard(SHORT, long.venue, limit=100)
         await hedge(env, long)
         refusal = 403, {}, None
@@ -798,8 +809,7 @@ async def test_an_isolated_leg_gets_its_released_margin_back_or_is_reduced_once(
 
 @pytest.mark.parametrize(("headers", "most"), [({}, 6), ({"retry-after": "29"}, 2)])
 async def test_requests_pause_at_the_rate_limit(autojump_clock, env, headers, most):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance)
     async with env.running() as guard:
         await trio.sleep(5)
         before, limited = exchange.requests, (429, headers, {"code": -1003, "msg": "Too many."})
@@ -813,8 +823,7 @@ async def test_requests_pause_at_the_rate_limit(autojump_clock, env, headers, mo
 
 
 async def test_the_wallets_rate_limit_does_not_delay_the_other_legs_order(autojump_clock, env):
-    exchange, leg = long_at(env, StandInBybit, 10_000)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBybit, 10_000)
     limited = trio.Event()
 
     def limit_wallet(request):
@@ -871,8 +880,7 @@ async def test_an_unknown_mode_is_refused_by_name(autojump_clock, env, kind, mod
 
 
 async def test_shadow_mode_sends_not_even_a_test_order(autojump_clock, env):
-    exchange, leg = long_at(env, StandInBinance, 3_000)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance, 3_000)
     methods = set()
     exchange.intercept = lambda request: methods.add(request.method)
     async with env.running(Mode.SHADOW) as guard:
@@ -955,10 +963,8 @@ async def test_a_leg_that_cannot_use_deposited_usdc_says_so(autojump_clock, env,
 
 
 async def test_a_group_is_closed_in_slices_across_kills_with_a_bounded_delta(autojump_clock, env):
-    (binance, first), (okx, second) = (
-        long_at(env, StandInBinance),
-        long_at(env, StandInOkx, size=10),
-    )
+    (binance, first) = long_at(env, StandInBinance)
+    (okx, second) = long_at(env, StandInOkx, size=10)
     env.margin.set_slice(await hedge(env, first, second), 15_000 * USD)
     largest = 0
     for _ in range(20):
@@ -1017,13 +1023,8 @@ async def test_a_pair_of_format_version_3_still_finds_its_legs(
     autojump_clock, env, kind, name, old, new
 ):
     exchange, leg = long_at(env, kind, name=name)
-    exchange.pooled, handle = True, exchange.handle
-
-    def renamed(method, target, headers, body):
-        status, fields, answer = handle(method, target, headers, body)
-        return status, fields, json.loads(json.dumps(answer).replace(old, new))
-
-    exchange.handle = renamed
+    exchange.pooled = True
+    rename_in_answers(exchange, old, new)
     legs = [
         {"account": leg.account, "venue": leg.venue, "size": leg.size}
         for leg in (await hedge(env, leg)).legs
@@ -1050,8 +1051,8 @@ async def test_coins_that_become_collateral_still_hedge_their_short(autojump_clo
         exchange = kind(now)
         exchange.coins["ETH"], exchange.pooled = Decimal(50), False
         env.others.append(exchange)
-    account = env.guard(SHORT, f"{kind.kind if kind else 'hyperliquid'}/spot")
-    await hedge(env, GroupLeg(account.key, account.venue, Decimal(50), spot=True))
+    leg = coins_at(env, f"{kind.kind if kind else 'hyperliquid'}/spot")
+    await hedge(env, leg)
     if kind is None:
         trader.mode = "portfolioMargin"
     else:
@@ -1059,7 +1060,7 @@ async def test_coins_that_become_collateral_still_hedge_their_short(autojump_clo
     async with env.running() as guard:
         await trio.sleep(20)
         assert not env.exchange.executed
-        assert OFFSET in guard.status_of(account.key).protection.reason
+        assert OFFSET in guard.status_of(leg.account).protection.reason
 
 
 @pytest.mark.parametrize("held", ["collateral", "dex", "binance"])
@@ -1097,8 +1098,7 @@ async def test_a_leg_that_vanishes_with_a_change_of_mode_causes_no_order(autojum
 async def test_a_leg_that_waits_for_the_other_venue_raises_a_critical_alert(
     autojump_clock, env, one_sided
 ):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg, margin=10_000, one_sided=one_sided)
+    exchange = await pair_at(env, StandInBinance, margin=10_000, one_sided=one_sided)
 
     def notices():
         raised = AccountConditions().step(0, guard.statuses(), "", live=True)
@@ -1183,13 +1183,8 @@ async def test_a_usdc_position_still_hedges_after_multi_assets_mode_ends(
     autojump_clock, env, closed
 ):
     exchange, leg = long_at(env, StandInBinance)
-    exchange.pooled, handle = False, exchange.handle
-
-    def in_usdc(method, target, headers, body):
-        status, fields, answer = handle(method, target, headers, body)
-        return status, fields, json.loads(json.dumps(answer).replace("USDT", "USDC"))
-
-    exchange.handle = in_usdc
+    exchange.pooled = False
+    rename_in_answers(exchange, "USDT", "USDC")
     await hedge(env, leg)
     async with env.running() as guard:
         await trio.sleep(20)
@@ -1269,8 +1264,7 @@ async def test_bybits_equity_is_in_dollars_while_usdt_is_below_its_peg(autojump_
 
 
 async def test_a_leg_is_not_reduced_again_until_a_refused_follower_has_filled(autojump_clock, env):
-    exchange, leg = long_at(env, StandInOkx)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, StandInOkx, margin=10_000)
     refusal = 200, {}, {"code": "1", "msg": "", "data": [{"sCode": "51008", "sMsg": "refused"}]}
     exchange.intercept = lambda request: refusal if is_order(request) else None
     async with env.running() as guard:
@@ -1292,8 +1286,7 @@ async def test_a_leg_is_not_reduced_again_until_a_refused_follower_has_filled(au
 async def test_a_leg_is_reduced_as_soon_as_its_partner_can_follow_unless_it_is_safe_by_then(
     autojump_clock, env, reserve
 ):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg, margin=4_500)
+    exchange = await pair_at(env, StandInBinance, margin=4_500)
     exchange.intercept = lambda _: (503, {}, None)
     async with env.running() as guard:
         await trio.sleep(9)
@@ -1335,8 +1328,7 @@ async def test_a_loss_that_is_realised_between_two_requests_is_counted_once(
 async def test_repeated_answers_cause_no_order_and_the_pair_is_not_shown_as_matched(
     autojump_clock, env, kind
 ):
-    exchange, leg = long_at(env, kind, 2_500)
-    await hedge(env, leg)
+    exchange = await pair_at(env, kind, 2_500)
     handle, first, replays = exchange.handle, {}, []
 
     def cached(method, target, *rest):
@@ -1361,8 +1353,7 @@ async def test_repeated_answers_cause_no_order_and_the_pair_is_not_shown_as_matc
 async def test_a_restart_while_binances_wallet_apis_hang_still_reduces_at_the_usual_pace(
     autojump_clock, env, monkeypatch
 ):
-    exchange, leg = long_at(env, StandInBinance, 5_000)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance, 5_000)
     async with env.running():
         await trio.sleep(2)
     send, asked = guard_pairs.wire_to(exchange), []
@@ -1407,8 +1398,7 @@ async def test_dates_that_advance_from_an_earlier_time_are_accepted(
 async def test_an_accepted_order_is_not_repeated_while_its_status_and_the_positions_lag(
     autojump_clock, env
 ):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance)
     freeze_positions(exchange)
 
     def lag(request):
@@ -1427,8 +1417,7 @@ async def test_an_accepted_order_is_not_repeated_while_its_status_and_the_positi
 async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(
     autojump_clock, env, failing_path
 ):
-    exchange, leg = long_at(env, StandInBinance)
-    await hedge(env, leg)
+    exchange = await pair_at(env, StandInBinance)
     accepted_at = []
 
     def outage(request):
@@ -1455,19 +1444,14 @@ async def test_an_order_found_unfilled_after_an_outage_is_repeated_at_once(
     assert accepted_at
     texts = [event["text"] for event in events.newest(9)]
     endings = ("is not confirmed", "failed", "position closed")
-    assert [sum(text.endswith(end) for text in texts) for end in endings] == [
-        bool(failing_path),
-        1,
-        1,
-    ]
+    counts = [sum(text.endswith(end) for text in texts) for end in endings]
+    assert counts == [bool(failing_path), 1, 1]
     assert exchange.size("ETH") == 40
     assert sorted(order.state.name for order in env.store.rescues()) == ["DONE", "FAILED"]
 
 
 async def test_released_margin_is_added_back_after_a_lost_answer_and_an_outage(autojump_clock, env):
-    exchange, long = long_at(env, StandInBinance, 0, name="/ETHUSDT", margin=4_000)
-    env.guard(SHORT, long.venue, limit=100)
-    await hedge(env, long)
+    exchange = await isolated_pair(env, StandInBinance, limit=100)
     handle, ordered_at, paths = exchange.handle, [], []
 
     def outage(method, target, *request):
@@ -1507,16 +1491,22 @@ def delay_readings(exchange, seconds):
     exchange.handle = delayed
 
 
-async def test_a_reading_that_lacks_a_fill_reduces_another_group_only_to_match_it(
-    autojump_clock, env
-):
+async def two_groups(env, delay_s):
+    """Hedge ETH and HYPE in one account at Binance, whose readings are late."""
     exchange, leg = long_at(env, StandInBinance, 6_000)
     group = await hedge(env, leg, margin=100_000)
     exchange.open("HYPE", 1_000)
     env.exchange.open(SHORT, "HYPE", -1_000)
     legs = tuple(structs.replace(leg, size=leg.size * 20) for leg in group.legs)
     env.margin.replace_groups([HedgeGroup(b"h", "HYPE", legs, 500 * USD)], ())
-    delay_readings(exchange, 25)
+    delay_readings(exchange, delay_s)
+    return exchange
+
+
+async def test_a_reading_that_lacks_a_fill_reduces_another_group_only_to_match_it(
+    autojump_clock, env
+):
+    exchange = await two_groups(env, delay_s=25)
     async with env.running():
         await trio.sleep(5)
         env.set_mark("ETH", 1_980)
@@ -1529,15 +1519,11 @@ async def test_a_reading_that_lacks_a_fill_reduces_another_group_only_to_match_i
     assert matched(env, exchange)
 
 
-@pytest.mark.parametrize(
-    ("kind", "name"), [(StandInBinance, "/ETHUSDT"), (StandInOkx, "/ETH-USDT-SWAP")]
-)
+@pytest.mark.parametrize("kind", ISOLATED)
 async def test_an_isolated_leg_is_reduced_again_only_after_its_returned_margin_shows(
-    autojump_clock, env, kind, name
+    autojump_clock, env, kind
 ):
-    exchange, long = long_at(env, kind, 0, name=name, margin=4_000)
-    env.guard(SHORT, long.venue, limit=0)
-    await hedge(env, long)
+    exchange = await isolated_pair(env, kind, limit=0)
     delay_readings(exchange, 0.5)
     async with env.running():
         await trio.sleep(5)
@@ -1549,9 +1535,7 @@ async def test_an_isolated_leg_is_reduced_again_only_after_its_returned_margin_s
 
 
 async def test_margin_that_is_returned_after_a_long_outage_is_awaited_too(autojump_clock, env):
-    exchange, long = long_at(env, StandInBinance, 0, name="/ETHUSDT", margin=4_000)
-    env.guard(SHORT, long.venue, limit=0)
-    await hedge(env, long)
+    exchange = await isolated_pair(env, StandInBinance, limit=0)
     delay_readings(exchange, 0.5)
     handle, ends_at = exchange.handle, trio.current_time() + 150
 
@@ -1570,9 +1554,7 @@ async def test_margin_that_is_returned_after_a_long_outage_is_awaited_too(autoju
 async def test_a_leg_whose_margin_was_mostly_not_free_is_reduced_again_once_its_distance_halves(
     autojump_clock, env
 ):
-    exchange, long = long_at(env, StandInBinance, 0, name="/ETHUSDT", margin=4_000)
-    env.guard(SHORT, long.venue, limit=0)
-    await hedge(env, long)
+    exchange = await isolated_pair(env, StandInBinance, limit=0)
     handle = exchange.handle
 
     def withdraw_released_margin(*request):
@@ -1596,13 +1578,7 @@ async def test_a_leg_whose_margin_was_mostly_not_free_is_reduced_again_once_its_
 async def test_another_group_is_reduced_if_the_distance_halves_while_a_fill_does_not_show(
     autojump_clock, env
 ):
-    exchange, leg = long_at(env, StandInBinance, 6_000)
-    group = await hedge(env, leg, margin=100_000)
-    exchange.open("HYPE", 1_000)
-    env.exchange.open(SHORT, "HYPE", -1_000)
-    legs = tuple(structs.replace(leg, size=leg.size * 20) for leg in group.legs)
-    env.margin.replace_groups([HedgeGroup(b"h", "HYPE", legs, 500 * USD)], ())
-    delay_readings(exchange, 80)
+    exchange = await two_groups(env, delay_s=80)
     async with env.running():
         await trio.sleep(5)
         env.set_mark("ETH", 1_980)
@@ -1634,8 +1610,7 @@ async def test_a_sale_at_bybit_is_priced_in_usdt(autojump_clock, env, usdt_price
 async def test_a_small_clock_skew_neither_stops_an_order_nor_prolongs_it(
     autojump_clock, env, kind, skew_s
 ):
-    exchange, leg = long_at(env, kind)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, kind, margin=10_000)
     exchange.clock = env.exchange._clock = lambda: now() + skew_s
     valid_s = []
     exchange.intercept = lambda request: valid_s.append(
@@ -1653,8 +1628,7 @@ async def test_a_small_clock_skew_neither_stops_an_order_nor_prolongs_it(
 async def test_an_untested_follower_must_fill_one_slice_before_more_is_reduced(
     autojump_clock, env, takes_orders
 ):
-    exchange, leg = long_at(env, StandInOkx)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, StandInOkx, margin=10_000)
 
     def fail(request):
         fails = request.method == "POST" and not (takes_orders and is_order(request))
@@ -1675,8 +1649,7 @@ async def test_an_untested_follower_must_fill_one_slice_before_more_is_reduced(
 
 
 async def test_a_market_that_bybits_pre_check_bars_holds_back_the_other_side(autojump_clock, env):
-    exchange, leg = long_at(env, StandInBybit)
-    await hedge(env, leg, margin=10_000)
+    exchange = await pair_at(env, StandInBybit, margin=10_000)
     refusal = 200, {}, {"retCode": 10029, "retMsg": "The symbol is not on the list."}
     exchange.intercept = lambda request: refusal if request.method == "POST" else None
     env.set_mark("ETH", 2_110)
@@ -1707,8 +1680,7 @@ async def long_in_mode(env, kind, mode, spot):
         return leg, lambda: trader.ether if spot else env.size(owner)
     pooled, in_wallet = mode in ("pooled", "portfolio"), kind is StandInBinance
     if mode == "isolated":
-        name = "/ETHUSDT" if kind is StandInBinance else "/ETH-USDT-SWAP"
-        exchange, leg = long_at(env, kind, 80_000, name=name, margin=40_000)
+        exchange, leg = long_at(env, kind, 80_000, name=ISOLATED[kind], margin=40_000)
     else:
         exchange, leg = long_at(env, kind, name="/spot" * (spot and (in_wallet or not pooled)))
     exchange.pooled, exchange.portfolio = pooled, mode == "portfolio"

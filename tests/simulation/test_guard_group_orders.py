@@ -50,10 +50,7 @@ async def hedge(env, long, coin="ETH", **options):
 
 
 async def test_depegged_coins_are_sold_only_once_their_price_is_back(autojump_clock, env):
-    (binance,) = env.others
-    binance.listings["WBETH"] = CoinListing(Decimal(2_000), Decimal("0.01"), Decimal("0.0001"))
-    binance.wallet["WBETH"] = Decimal(50)
-    await hedge(env, leg_at(env, "binance/spot", 50, asset="WBETH", spot=True))
+    binance = await staked_coins(env)
     async with env.running() as guard:
         binance.set_mark("WBETH", 1_500)
         env.exchange.deleverage(SHORT, "ETH", 20)
@@ -67,13 +64,11 @@ async def test_depegged_coins_are_sold_only_once_their_price_is_back(autojump_cl
 
 @pytest.mark.parametrize("moved", [50, 46, 30])
 async def test_only_the_part_of_a_short_that_did_not_move_is_followed(autojump_clock, env, moved):
-    (binance,) = env.others
-    binance.wallet["ETH"] = Decimal(50)
     env.others.append(bybit := StandInBybit(now))
     bybit.cash = Decimal(60_000)
     bybit.open("ETH", -moved)
     env.guard(SHORT, "bybit")
-    await hedge(env, leg_at(env, "binance/spot", 50, spot=True))
+    binance = await coins_on_binance(env)
     async with env.running() as guard:
         await trio.sleep(4)
         env.exchange.trade(SHORT, "ETH", Decimal(50), Decimal(2_000))
@@ -126,10 +121,7 @@ async def test_a_rebuilt_group_may_be_reduced_by_its_share_again(autojump_clock,
 async def test_a_leg_near_liquidation_does_not_wait_unless_told_to(
     autojump_clock, env, always_wait
 ):
-    (binance,) = env.others
-    binance.cash = Decimal(1_400)
-    binance.open("ETH", 50)
-    await hedge(env, leg_at(env, "binance", 50), always_wait=always_wait)
+    binance = await long_on_binance(env, 1_400, always_wait=always_wait)
     env.wire.lose = lambda *_: "request"
     async with env.running():
         await trio.sleep(15)
@@ -199,10 +191,7 @@ async def test_a_liquidation_while_the_keeper_was_stopped_is_reported_and_follow
 
 
 async def test_a_depegged_leg_is_not_sold_after_its_partner_is_gone(autojump_clock, env):
-    (binance,) = env.others
-    binance.listings["WBETH"] = CoinListing(Decimal(2_000), Decimal("0.01"), Decimal("0.0001"))
-    binance.wallet["WBETH"] = Decimal(50)
-    await hedge(env, leg_at(env, "binance/spot", 50, asset="WBETH", spot=True))
+    binance = await staked_coins(env)
     async with env.running() as guard:
         await trio.sleep(4)
         binance.set_mark("WBETH", 1_900)
@@ -557,10 +546,8 @@ async def test_a_discount_at_the_declaration_is_forgotten_once_the_peg_is_back(a
 
 
 async def test_staked_coins_offset_a_leg_during_a_depeg(autojump_clock, env):
-    (binance,) = env.others
+    binance = await coins_on_binance(env)
     binance.listings["WBETH"] = CoinListing(Decimal(2_160), Decimal("0.01"), Decimal("0.0001"))
-    binance.wallet["ETH"] = Decimal(50)
-    await hedge(env, leg_at(env, "binance/spot", 50, spot=True))
     async with env.running():
         await trio.sleep(4)
         binance.wallet |= {"ETH": Decimal(0), "WBETH": Decimal("46.3")}

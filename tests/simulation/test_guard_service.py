@@ -47,6 +47,7 @@ pytestmark = pytest.mark.slow
 
 FALL, NEED = 1_750, 2_921
 """At this price the health factor is 1.21, and so many dollars restore 1.6."""
+ONE_RESCUE = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)
 
 
 def dollars(units):
@@ -383,8 +384,7 @@ async def test_a_bridge_whose_delivery_does_not_raise_the_health_factor_is_stopp
 
 
 async def test_a_refunded_transfer_blocks_its_route_and_frees_the_limit(autojump_clock):
-    limited = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)
-    async with GuardEnv(0, 20_000, [limited]).run() as env:
+    async with GuardEnv(0, 20_000, [ONE_RESCUE]).run() as env:
         env.refunds, env.price = True, FALL
         await trio.sleep(100)
         assert [one.state for one in env.rescues()] == [RescueState.FAILED]
@@ -519,14 +519,24 @@ async def test_a_transfer_is_completed_after_its_account_is_removed(autojump_clo
         assert b"keeper_guard_health{" not in env.metrics.exposition()
 
 
+def halve_loan(env):
+    """Take half of the debt and the collateral, as a liquidation does, and return the owner."""
+    owner = env.accounts[0].owner
+    env.home.state["debt", owner] //= 2
+    env.coins[owner] //= 2
+    return owner
+
+
+async def expect_notice_after_log(env, owner):
+    env.liquidated.append(owner)
+    await trio.sleep(30)
+    assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+
+
 async def test_a_liquidation_is_announced_once(autojump_clock):
     async with GuardEnv().run() as env:
-        owner = env.accounts[0].owner
-        env.home.state["debt", owner] //= 2
-        env.coins[owner] //= 2
-        env.liquidated.append(owner)
-        await trio.sleep(30)
-        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+        owner = halve_loan(env)
+        await expect_notice_after_log(env, owner)
 
 
 @pytest.mark.parametrize(("blocks", "verb"), [(10, "was"), (500, "was"), (600, "may have been")])
@@ -536,10 +546,9 @@ async def test_a_liquidation_during_downtime_is_reported_and_shown_for_a_day(
     monkeypatch.setattr(liquidation_watch, "MAX_SEARCH_BLOCKS", 550)
     async with GuardEnv(20_000).run() as env:
         await trio.sleep(10)
-        owner, env.downtime_s = env.accounts[0].owner, 2 * blocks
+        env.downtime_s = 2 * blocks
         env.kill()
-        env.home.state["debt", owner] //= 2
-        env.coins[owner] //= 2
+        owner = halve_loan(env)
         env.liquidated.append(owner)
         await trio.sleep(2 * blocks + 40)
         env.downtime_s = 0
@@ -555,22 +564,17 @@ async def test_a_liquidation_during_downtime_is_reported_and_shown_for_a_day(
 async def test_a_search_after_downtime_outlasts_a_minute_without_logs(autojump_clock):
     async with GuardEnv(20_000).run() as env:
         await trio.sleep(10)
-        owner, env.downtime_s = env.accounts[0].owner, 1_000
+        env.downtime_s = 1_000
         env.kill()
-        env.home.state["debt", owner] //= 2
-        env.coins[owner] //= 2
+        owner = halve_loan(env)
         await trio.sleep(1_060)
-        env.liquidated.append(owner)
-        await trio.sleep(30)
-        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+        await expect_notice_after_log(env, owner)
 
 
 @pytest.mark.parametrize("late_s", [15, 30, 80])
 async def test_a_liquidation_whose_log_is_indexed_late_is_found(autojump_clock, late_s):
     async with GuardEnv().run() as env:
-        owner = env.accounts[0].owner
-        env.home.state["debt", owner] //= 2
-        env.coins[owner] //= 2
+        owner = halve_loan(env)
         await trio.sleep(late_s)
         assert not env.messages
         env.liquidated.append(owner)
@@ -581,14 +585,10 @@ async def test_a_liquidation_whose_log_is_indexed_late_is_found(autojump_clock, 
 async def test_a_restart_before_the_last_search_keeps_the_notice(autojump_clock):
     async with GuardEnv().run() as env:
         await trio.sleep(10)
-        owner = env.accounts[0].owner
-        env.home.state["debt", owner] //= 2
-        env.coins[owner] //= 2
+        owner = halve_loan(env)
         await trio.sleep(85)
         env.kill()
-        env.liquidated.append(owner)
-        await trio.sleep(30)
-        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+        await expect_notice_after_log(env, owner)
 
 
 async def test_failed_searches_do_not_shorten_the_wait_for_a_log(autojump_clock, monkeypatch):
@@ -596,16 +596,12 @@ async def test_failed_searches_do_not_shorten_the_wait_for_a_log(autojump_clock,
         raise RemoteFault("no logs are served", Reason.ENDPOINT_DOWN)
 
     async with GuardEnv().run() as env:
-        owner = env.accounts[0].owner
-        env.home.state["debt", owner] //= 2
-        env.coins[owner] //= 2
+        owner = halve_loan(env)
         with monkeypatch.context() as patch:
             patch.setattr(env.home, "history", fail)
             await trio.sleep(60)
         await trio.sleep(80)
-        env.liquidated.append(owner)
-        await trio.sleep(30)
-        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
+        await expect_notice_after_log(env, owner)
 
 
 async def test_an_endpoint_that_lags_while_it_advances_gives_an_unknown_state(autojump_clock):
@@ -640,10 +636,8 @@ async def test_the_advised_gas_grows_with_the_number_of_loans(autojump_clock):
     async with env.run():
         await trio.sleep(10)
         needs = env.guard.statuses()[0].gas
-        assert {(one.chain, one.advised_wei / one.crash_wei) for one in needs} == {
-            (HOME, 6),
-            (AWAY, 6),
-        }
+        rescues = {(one.chain, one.advised_wei / one.crash_wei) for one in needs}
+        assert rescues == {(HOME, 6), (AWAY, 6)}
 
 
 async def test_a_transfer_that_turns_out_to_be_slow_is_announced_at_once(
@@ -719,9 +713,6 @@ async def test_a_pushed_price_makes_the_guard_read_at_once(autojump_clock):
             env.guard.wake(venue)
             await trio.sleep(0.5)
             assert len(times) == readings
-
-
-ONE_RESCUE = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)
 
 
 @pytest.mark.parametrize("helper", [False, True])
@@ -886,12 +877,17 @@ async def test_dust_on_a_chain_without_gas_raises_no_alert(autojump_clock):
         assert (state(env), kinds(env)) == ("protected", set())
 
 
+def store_unwind_order(env, until=2**40, version=2):
+    tokens = guard_memory_chains.WETH, guard_memory_chains.USDC
+    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, until, version)
+    env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
+
+
 async def test_the_first_check_of_an_order_reaches_the_plan_before_the_next_idle_reading(
     autojump_clock,
 ):
-    env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
-    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40, 2)
-    env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
+    env = GuardEnv()
+    store_unwind_order(env)
     async with env.run():
         await trio.sleep(3)
         assert "has no Uniswap" in env.guard.statuses()[0].planned.sources[-1].unusable
@@ -901,9 +897,8 @@ async def test_the_first_check_of_an_order_reaches_the_plan_before_the_next_idle
 async def test_a_stored_order_for_the_first_helper_fails_readiness_until_it_is_replaced(
     autojump_clock, until, is_raised
 ):
-    env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
-    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, until, 1)
-    env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
+    env = GuardEnv()
+    store_unwind_order(env, until, version=1)
     async with env.run():
         await trio.sleep(40)
         assert ("sign_again" in kinds(env)) is is_raised
@@ -911,7 +906,7 @@ async def test_a_stored_order_for_the_first_helper_fails_readiness_until_it_is_r
         for alert in alerts:
             assert ALERT_KINDS[alert.kind].readiness is Readiness.FAILS
             assert "keeper guard order" in alert.remedies[0].command
-        env.store.save_order(env.accounts[0], SignedOrder(replace(order, version=2), b"", b"", b""))
+        store_unwind_order(env, until)
         await trio.sleep(60)
         assert "sign_again" not in kinds(env)
 
@@ -919,10 +914,9 @@ async def test_a_stored_order_for_the_first_helper_fails_readiness_until_it_is_r
 async def test_an_unwind_that_endpoints_would_refuse_in_a_crash_has_a_warning(
     autojump_clock, monkeypatch
 ):
-    env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
     monkeypatch.setitem(FACTS, guard_memory_chains.HOME, FACTS[137])
-    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40, 2)
-    env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
+    env = GuardEnv()
+    store_unwind_order(env)
     async with env.run():
         await trio.sleep(3)
         *others, unwind = env.guard.statuses()[0].planned.sources

@@ -43,12 +43,10 @@ def test_spent_funds_count_against_the_limit_until_they_return(
     made, acting, incoming, spent, unused
 ):
     usage = usage_of([made[0]], made[1], NOW)
-    assert (usage.acting, usage.incoming, usage.spent, usage.unused) == (
-        acting,
-        incoming,
-        spent,
-        unused,
-    )
+    assert usage.acting == acting
+    assert usage.incoming == incoming
+    assert usage.spent == spent
+    assert usage.unused == unused
 
 
 @pytest.mark.parametrize(("partial", "retries"), [(False, {"source": (b"", 100)}), (True, {})])

@@ -66,10 +66,6 @@ SALE = PlanStep(
 ACT = Act(TASK.task, 0, Wide(1_000 * 10**6), 1_000, "why", 40 * 10**6, (CLOSE, SALE))
 
 
-def step(of: PlanStep, **names: object) -> PlanStep:
-    return change(of, **names)
-
-
 def numbers(of: PlanStep, **values: int) -> PlanStep:
     merged = {**dict(of.numbers), **{name: Wide(value) for name, value in values.items()}}
     return change(of, numbers=tuple(sorted(merged.items())))
@@ -90,16 +86,16 @@ BAD = {
     "steps, but has 4": change(ACT, steps=(CLOSE, SALE, SALE, SALE)),
     "not the task's liquidation": change(ACT, steps=(SALE, CLOSE)),
     "is not the task's": change(ACT, steps=(blobs(CLOSE, account=b"\0" * 32), SALE)),
-    "the task's liq": change(ACT, steps=(step(CLOSE, venue=ROUTER), SALE)),
-    "the task's liqu": change(ACT, steps=(step(CLOSE, chain=1), SALE)),
+    "the task's liq": change(ACT, steps=(change(CLOSE, venue=ROUTER), SALE)),
+    "the task's liqu": change(ACT, steps=(change(CLOSE, chain=1), SALE)),
     "the size -5": change(ACT, size=Wide(-5), steps=(numbers(CLOSE, size=-5),)),
     "the size 7": change(ACT, steps=(numbers(CLOSE, size=7), SALE)),
     "more than this keeper has": change(
         ACT, size=Wide(6_000 * 10**6), steps=(numbers(CLOSE, size=6_000 * 10**6),)
     ),
     "does not offer": change(ACT, steps=(blobs(CLOSE, collateral=symbol("DAI")),)),
-    "is not a swap": change(ACT, steps=(CLOSE, step(SALE, kind="transfer"))),
-    "is not a swap on chain": change(ACT, steps=(CLOSE, step(SALE, chain=1))),
+    "is not a swap": change(ACT, steps=(CLOSE, change(SALE, kind="transfer"))),
+    "is not a swap on chain": change(ACT, steps=(CLOSE, change(SALE, chain=1))),
     "does not sell what was seized": change(ACT, steps=(CLOSE, blobs(SALE, asset_in=USDC))),
     "for what was repaid": change(ACT, steps=(CLOSE, blobs(SALE, asset_out=WETH))),
     "needs a positive amount": change(ACT, steps=(CLOSE, numbers(SALE, amount=0))),
@@ -147,10 +143,7 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
         return Act(name, price, Wide(1), 1, "", profit=price)
 
     decisions = [
-        bid(20),
-        bid(70),
-        bid(-1),
-        bid(0),
+        *map(bid, (20, 70, -1, 0)),
         bid(9, b"x" * 32),
         Skip(b"t" * 32, ""),
         bid(4, b"s" * 32),
@@ -329,6 +322,15 @@ def test_an_act_for_a_task_on_another_chain_is_refused() -> None:
     assert "not the task's" in act_fault(other, ACT)
 
 
+def runner_of(venue: Any, home: Path, policy: str = "x:X") -> VenueRunner:
+    executor: Any = SimpleNamespace(mode=Mode.SHADOW)
+    locks = {int(venue.chain.id): trio.Lock()}
+    services = RunnerServices(
+        home, Store(":memory:"), executor, b"", lambda _: None, Metrics(), locks
+    )
+    return VenueRunner("one", venue, 0, PolicySpec("x", policy, {}), services)
+
+
 async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -358,13 +360,7 @@ async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
     venue = SimpleNamespace(
         chain=SimpleNamespace(id=chain), view=view, near=(), refused="", lacks=""
     )
-    store, executor = Store(":memory:"), SimpleNamespace(mode=Mode.SHADOW)
-    turns = {int(chain): trio.Lock()}
-    tools = RunnerServices(
-        tmp_path, store, cast(Any, executor), b"", lambda _: None, Metrics(), turns
-    )
-    policy = PolicySpec("x", "policies.liquidation:Liquidation", {})
-    runner = VenueRunner("one", cast(Any, venue), 0, policy, tools)
+    runner = runner_of(venue, tmp_path, "policies.liquidation:Liquidation")
     runner.policy = cast(Any, SimpleNamespace(decide=decide, host=runner.policy.host))
     shown = VIEW
     await examine()
@@ -392,9 +388,7 @@ async def test_frequent_pushes_do_not_stop_the_polls_of_a_lagging_endpoint(
         examined.append(trio.current_time())
 
     venue = SimpleNamespace(chain=SimpleNamespace(id=chain.id, head=head))
-    executor = SimpleNamespace(mode=Mode.SHADOW)
-    tools = RunnerServices(tmp_path, Store(":memory:"), executor, b"", print, Metrics(), {})
-    runner = VenueRunner("one", venue, 0, PolicySpec("x", "x:X", {}), tools)
+    runner = runner_of(venue, tmp_path)
     runner.examine = examine
     with trio.move_on_after(10):
         while True:
@@ -405,10 +399,8 @@ async def test_frequent_pushes_do_not_stop_the_polls_of_a_lagging_endpoint(
 async def test_an_empty_answer_among_concurrent_reads_is_shown_and_retried(
     tmp_path: Path, autojump_clock: Any
 ) -> None:
-    executor = SimpleNamespace(mode=Mode.SHADOW)
-    tools = RunnerServices(tmp_path, Store(":memory:"), executor, b"", print, Metrics(), {})
     venue = SimpleNamespace(chain=StubChain())
-    runner, shown = VenueRunner("one", venue, 0, PolicySpec("x", "x:X", {}), tools), []
+    runner, shown = runner_of(venue, tmp_path), []
 
     async def read_totals() -> None:
         shown.append(runner._errors.get("events"))

@@ -91,11 +91,9 @@ async def test_a_debt_that_cannot_be_repaid_is_marked(bits: int, grace_s: int, s
     assert loan.health_ppm == 1_100_000
     (debt,), (collateral,) = loan.debts, loan.collaterals
     assert (debt.symbol, debt.amount, debt.blocked_reason) == ("USDC", 3 * 10**6, shut)
-    assert (collateral.symbol, collateral.threshold_ppm, collateral.blocked_reason) == (
-        "WETH",
-        830_000,
-        "",
-    )
+    assert collateral.symbol == "WETH"
+    assert collateral.threshold_ppm == 830_000
+    assert collateral.blocked_reason == ""
 
 
 async def test_holdings_are_cached_until_the_pool_reports_other_totals() -> None:

@@ -69,11 +69,9 @@ def test_savable_depends_on_funds_and_not_on_the_trigger_or_the_bridge() -> None
     late = ModelLoan(1_200_000, 0, 5_001 * USD, (900,), has_unwind_order=False)
     for floor in (PPM, 1_190_000):
         ended = replay([late], GuardSettings(floor, 1_500_000, 10_000 * USD), prices)
-        assert (ended.savable, ended.lost_though_savable, ended.lost_after_late_transfer) == (
-            1,
-            1,
-            1,
-        )
+        assert ended.savable == 1
+        assert ended.lost_though_savable == 1
+        assert ended.lost_after_late_transfer == 1
     assert not replay(
         [ModelLoan(1_200_000, 0, 4_999 * USD, (5,), has_unwind_order=False)], GUARD_SETTINGS, prices
     ).savable
@@ -166,10 +164,8 @@ def test_the_options_that_an_error_suggests_are_accepted(words: list[str], tmp_p
 
 
 def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_points():
-    case, target = (
-        ModelLoan(1_090_000, 0, 0, (5,), has_unwind_order=True),
-        VOLATILE_RULE.unwind_to_ppm / PPM,
-    )
+    case = ModelLoan(1_090_000, 0, 0, (5,), has_unwind_order=True)
+    target = VOLATILE_RULE.unwind_to_ppm / PPM
     outcomes = replay([case], GUARD_SETTINGS, [(at, 2_000 * 10**8) for at in range(20)])
     health = 1.089999  # the collateral is valued rounding down
     expected = case.debt * (target - health) / (target - 0.83 * 1.0035)

@@ -41,10 +41,8 @@ async def guard(gwei, health, *, away=0, here=0, debt=60_000, target=AUTO, insta
     env.seconds = 24
     for chain, fee, held in ((ETHEREUM, int(gwei * GWEI), here), (BASE, GWEI // 100, away)):
         env.hold(chain, base_fee=fee, tokens={known.tokens(chain)["USDC"]: held * USD})
-    (route,), chains = (
-        env.routes.into(ETHEREUM),
-        {one: chain_of(one, 0) for one in (ETHEREUM, BASE)},
-    )
+    (route,) = env.routes.into(ETHEREUM)
+    chains = {one: chain_of(one, 0) for one in (ETHEREUM, BASE)}
     heads = {chain: BlockRef(chain, 1, bytes(32)) for chain in chains}
     gas = dict.fromkeys(chains, GasFunds(10**18, GWEI))
     fetch = service(gas=env.balances.gas_cost(ETHEREUM, FILL_GAS), ppm=100, instant=instant * USD)
@@ -52,10 +50,8 @@ async def guard(gwei, health, *, away=0, here=0, debt=60_000, target=AUTO, insta
         chains, [(bridge, route.crossing, 0)], ME, heads, gas, fetch
     )
     owed = TokenPosition(route.quote.token_out, "USDC", 6, debt * USD, 10**8)
-    position, settings = (
-        Position(ME, ETHEREUM, health, (owed,), ()),
-        GuardSettings(0, target, 30_000 * USD),
-    )
+    position = Position(ME, ETHEREUM, health, (owed,), ())
+    settings = GuardSettings(0, target, 30_000 * USD)
     local, bridged = OwnFunds(env.services), OwnBridge(env.services)
     offers = *env.offers(local, position), *env.offers(bridged, position)
     account = PlannedAccount(settings, position, [offer.terms for offer in offers])

@@ -50,8 +50,12 @@ def agreement_finding(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -
     return endpoints.compare_endpoints(A, {f"http://{i}": h for i, h in enumerate(hashes)}, samples)
 
 
-def gas(balance: int, live: bool = True) -> Finding:
-    return accounts.grade_gas(A, "urgent", bytes(20), balance, 10, live, 500_000)
+def age_finding(*samples: EndpointSample) -> Finding:
+    return endpoints.grade_ages(8453, samples, 100)[0]
+
+
+def gas(balance: int, live: bool = True, units: int = 500_000) -> Finding:
+    return accounts.grade_gas(A, "urgent", bytes(20), balance, 10, live, units)
 
 
 JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
@@ -73,14 +77,8 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("chain", BAD, lambda: endpoints.grade_endpoints(A, [sample(error="refused")])[0]),
     ("agreement", FINE, lambda: agreement_finding(9, 69)),
     ("agreement", ODD, lambda: agreement_finding(9, 70)),
-    ("age", BAD, lambda: endpoints.grade_ages(8453, [sample(timestamp=50)], 100)[0]),
-    (
-        "age",
-        ODD,
-        lambda: endpoints.grade_ages(8453, [sample(), sample(url="http://b", timestamp=99)], 100)[
-            0
-        ],
-    ),
+    ("age", BAD, lambda: age_finding(sample(timestamp=50))),
+    ("age", ODD, lambda: age_finding(sample(), sample(url="http://b", timestamp=99))),
     ("agreement", ODD, lambda: agreement_finding(9, hashes=["0xaa"])),
     ("agreement", BAD, lambda: agreement_finding(9, 9, hashes=["0xaa", "0xbb"])),
     ("contracts", FINE, lambda: contracts.grade_code(A, {"Vault": 9})),
@@ -90,11 +88,7 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("breaker", ODD, lambda: contracts.grade_breaker(A, {}, paused=True)),
     ("gas", FINE, lambda: gas(100_000_000)),
     ("gas", ODD, lambda: gas(99_999_999)),
-    (
-        "gas",
-        ODD,
-        lambda: accounts.grade_gas(A, "urgent", bytes(20), 100_000_000, 10, True, 650_000),
-    ),
+    ("gas", ODD, lambda: gas(100_000_000, units=650_000)),
     ("gas", BAD, lambda: gas(4_999_999)),
     ("gas", ODD, lambda: gas(0, live=False)),
     ("bond", FINE, lambda: contracts.grade_bond(BondStatus.ACTIVE, 10, 10)),
@@ -196,80 +190,34 @@ def test_a_valid_home_passes(folder: Path) -> None:
     assert "0 failures" in result.output
 
 
-def _open_key(folder: Path) -> None:
-    (folder / "keys" / "operator.key").chmod(0o644)
+def edit(path: Path, old: str, new: str) -> None:
+    path.write_text(path.read_text().replace(old, new))
 
 
-def _open_folder(folder: Path) -> None:
-    (folder / "keys").chmod(0o777)
-
-
-def _open_password(folder: Path) -> None:
-    (folder.parent / "password").chmod(0o640)
-
-
-def _wrong_password(folder: Path) -> None:
-    (folder.parent / "password").write_text("other\n")
-
-
-def _lost_key(folder: Path) -> None:
-    (folder / "keys" / "identity.key").unlink()
-
-
-def _lost_votes(folder: Path) -> None:
-    (folder / "keys" / "epoch-1.voted").write_text("")
-
-
-def _damaged_store(folder: Path) -> None:
-    (folder / "keeper.db").write_bytes(b"no database" * 100)
-
-
-def _no_policy(folder: Path) -> None:
-    path = folder / "keeper.toml"
-    path.write_text(path.read_text().replace('liquidation = "', 'liquidation = "no-'))
-
-
-def _bad_toml(folder: Path) -> None:
-    (folder / "keeper.toml").write_text("[node]\nmood = 1\n")
-
-
-def _no_toml(folder: Path) -> None:
-    (folder / "keeper.toml").unlink()
-
-
-def _bad_parameters(folder: Path) -> None:
-    path = folder / "network.json"
-    value = json.loads(path.read_text())
-    path.write_text(json.dumps(value | {"parameters": "0x" + b"\xc1".hex()}))
-
-
-def _other_chain(folder: Path) -> None:
-    path = folder / "keeper.toml"
-    path.write_text(path.read_text().replace("[chains.31501]", "[chains.7]"))
+def _bad_parameters(path: Path) -> None:
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"parameters": "0xc1"}))
 
 
 FAULTS = [
-    (_open_key, "key_files"),
-    (_open_folder, "key_folder"),
-    (_open_password, "password"),
-    (_wrong_password, "keys"),
-    (_lost_key, "keys"),
-    (_lost_votes, "database"),
-    (_damaged_store, "database"),
-    (_no_policy, "policies"),
-    (_bad_toml, "configuration"),
-    (_no_toml, "configuration"),
-    (_bad_parameters, "network"),
-    (_other_chain, "network"),
+    ("keys/operator.key", lambda path: path.chmod(0o644), "key_files"),
+    ("keys", lambda path: path.chmod(0o777), "key_folder"),
+    ("../password", lambda path: path.chmod(0o640), "password"),
+    ("../password", lambda path: path.write_text("other\n"), "keys"),
+    ("keys/identity.key", Path.unlink, "keys"),
+    ("keys/epoch-1.voted", Path.touch, "database"),
+    ("keeper.db", lambda path: path.write_bytes(b"no database" * 100), "database"),
+    ("keeper.toml", lambda path: edit(path, 'liquidation = "', 'liquidation = "no-'), "policies"),
+    ("keeper.toml", lambda path: path.write_text("[node]\nmood = 1\n"), "configuration"),
+    ("keeper.toml", Path.unlink, "configuration"),
+    ("network.json", _bad_parameters, "network"),
+    ("keeper.toml", lambda path: edit(path, "[chains.31501]", "[chains.7]"), "network"),
 ]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("spoil", "check"), FAULTS)
-def test_a_fault_of_a_home_is_found(
-    folder: Path, spoil: Callable[[Path], None], check: str
-) -> None:
-    spoil(folder)
+@pytest.mark.parametrize(("file", "spoil", "check"), FAULTS)
+def test_a_fault_of_a_home_is_found(folder, file, spoil, check):
+    spoil(folder / file)
     code, rows = run_doctor(folder, "--offline")
     assert code == 1
     assert rows[check]["grade"] == "bad"
@@ -315,32 +263,22 @@ def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
 
 def test_a_running_nodes_status_is_checked() -> None:
     good: dict[str, Any] = {"health": {"reasons": []}, "peers": [], "policy_faults": {}}
-    assert [finding.grade for finding in running_checks.check_status(good)] == [FINE]
-    sick = good | {"health": {"reasons": [["peers", "1 member linked"]]}}
-    assert [
-        finding.grade
-        for finding in running_checks.check_status(sick | {"policy_faults": {"slow": 2}})
-    ] == [
-        ODD,
-        ODD,
-    ]
-    for code in (
-        "no_final_view",
-        "no_sealed_view",
-        "chain_behind",
-        "index_differs",
-        "not_validating",
-    ):
+
+    def grades(status: Any) -> list[Grade]:
+        return [finding.grade for finding in running_checks.check_status(status)]
+
+    assert grades(good) == [FINE]
+    sick = {"health": {"reasons": [["peers", "1 member linked"]]}, "policy_faults": {"slow": 2}}
+    assert grades(good | sick) == [ODD, ODD]
+    codes = "no_final_view", "no_sealed_view", "chain_behind", "index_differs", "not_validating"
+    for code in codes:
         halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
-        graded = [
-            (finding.grade, finding.message)
-            for finding in running_checks.check_status(good | {"health": halted})
-        ]
-        assert graded == [(BAD, "why"), (ODD, "member 2")]
+        findings = running_checks.check_status(good | {"health": halted})
+        assert [(one.grade, one.message) for one in findings] == [(BAD, "why"), (ODD, "member 2")]
     health = {"reasons": [["no_final_view", "why"]], "notes": [["no_view_yet", ""]]}
-    assert [one.grade for one in running_checks.check_status(good | {"health": health})] == [ODD]
+    assert grades(good | {"health": health}) == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
-        assert [finding.grade for finding in running_checks.check_status(other)] == [BAD]
+        assert grades(other) == [BAD]
 
 
 def test_a_pending_restart_is_reported(folder: Path) -> None:
@@ -508,11 +446,9 @@ BLOCK = execution_block(32, bytes(32), 100)
 
 def test_slow_finality_is_reported_with_the_measured_and_the_allowed_time() -> None:
     finding = endpoints.grade_finality(A, "it", 900, 60)
-    assert (finding.grade, "900 s" in finding.message, "60 s" in finding.message) == (
-        BAD,
-        True,
-        True,
-    )
+    assert finding.grade == BAD
+    assert "900 s" in finding.message
+    assert "60 s" in finding.message
     assert endpoints.grade_finality(A, "it", 900, 2_100).grade is FINE
     assert endpoints.grade_finality(A, "it", 900, 0).grade is FINE, "a keeper without a network"
 
@@ -570,10 +506,7 @@ async def test_only_a_keeper_that_reads_all_history_needs_old_logs(
 
         endpoint.answer = pruned
 
-    file = folder / "keeper.toml"
-    file.write_text(
-        file.read_text().replace("[node]\n", f"[node]\nfull_history = {full_history}\n")
-    )
+    edit(folder / "keeper.toml", "[node]\n", f"[node]\nfull_history = {full_history}\n")
     assert (await worst_findings(folder, spec, prune))[f"chain_{A}_history"].grade is grade
 
 

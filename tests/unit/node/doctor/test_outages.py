@@ -24,11 +24,9 @@ async def test_an_outage_that_was_waited_out_is_a_warning(autojump_clock, nurser
     await endpoint.call(*HEAD)
     assert await endpoint.call(*READ) == "0x1"
     (finding,) = endpoint.findings()
-    assert (finding.check, finding.grade, len(lines)) == (
-        "chain_1_outage",
-        Grade.WARNING,
-        times - 1,
-    )
+    assert finding.check == "chain_1_outage"
+    assert finding.grade == Grade.WARNING
+    assert len(lines) == times - 1
 
 
 @pytest.mark.parametrize(

@@ -72,11 +72,9 @@ def test_aave_reads_legs_and_terms() -> None:
 
 
 def test_the_close_factor_is_half_of_the_total_debt_or_all_of_it() -> None:
-    old, new, k = (
-        PoolRules(has_grace_periods=False, has_liquid_emodes=False, forbids_dust=False),
-        PoolRules(),
-        1_000 * 10**8,
-    )
+    old = PoolRules(has_grace_periods=False, has_liquid_emodes=False, forbids_dust=False)
+    new = PoolRules()
+    k = 1_000 * 10**8
     assert max_repay_value(new, 950_000, 30 * k, 20 * k, 20 * k) == 20 * k
     assert max_repay_value(new, 950_001, 30 * k, 20 * k, 20 * k) == 15 * k
     assert max_repay_value(new, 950_001, 30 * k, 10 * k, 20 * k) == 10 * k, "less than half of all"

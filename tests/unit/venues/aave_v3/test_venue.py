@@ -73,6 +73,13 @@ async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None, sales=None
     return AaveVenue(aave.chain, await deployment(aave), sales, KEEPER, WETH, BLUE, shares_ppm)
 
 
+async def viewed(aave, *users, **options):
+    """Return a venue that has read some users at the head."""
+    venue = await venue_of(aave, **options)
+    await venue.view(list(users), aave.chain.header)
+    return venue
+
+
 async def read(aave, user=ALICE, *, verify=False):
     """Return a pool reader that holds one user, and that user's position."""
     pool = PoolReader(await deployment(aave), KEEPER, b"")
@@ -157,12 +164,10 @@ async def test_a_view_holds_the_borrowers_near_liquidation_and_a_task_for_each_u
     venue = await venue_of(aave)
     view = await venue.view([ALICE, BOB, CAROL], aave.chain.header)
     assert venue.near == (Near(969_696, ALICE, 16_500 * 10**6), Near(1_142_857, BOB, 14 * 10**9))
-    assert (venue.scores.near_count, venue.scores.debtor_count, venue.refused, venue.lacks) == (
-        2,
-        3,
-        "",
-        "",
-    )
+    assert venue.scores.near_count == 2
+    assert venue.scores.debtor_count == 3
+    assert venue.refused == ""
+    assert venue.lacks == ""
     assert venue.gas_cost_uusd == 940_000, "470,000 gas at 1 gwei and $2,000"
     assert [row.equity for row in view.accounts] == [-30_304, 142_857]
     assert (view.now_ms, view.view) == (START_S * 1000, 1)
@@ -232,8 +237,7 @@ async def test_a_keeper_that_keeps_collateral_needs_an_allowance_for_the_debt(
 )
 async def test_morpho_lends_for_free_if_it_has_the_amount(aave, free, lender, kind, fee):
     aave.chain.tokens[USDC_TOKEN].balances[BLUE] = free * 10**6
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
     data = venue.whole([liquidation(4_000), sale()]).call.data[4:]
     job, exit_, *rest = decode_output((JOB, EXIT, "address", "uint256", "uint256"), data)
     assert (job[4], exit_[2]) == (4_000 * 10**6, PATH)
@@ -241,24 +245,21 @@ async def test_morpho_lends_for_free_if_it_has_the_amount(aave, free, lender, ki
 
 
 async def test_one_call_must_earn_its_gas_and_its_tip(aave):
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
     data = venue.whole([liquidation(4_000)], tip=WAD // 1_000).call.data[4:]
     assert decode_output((JOB, EXIT, "address", "uint256", "uint256"), data)[-1] == 2_940_000
 
 
 @pytest.mark.parametrize(("size", "asked"), [(16_498, 16_498_000_000), (16_499, 16_531_998_001)])
 async def test_a_repayment_of_nearly_everything_asks_for_the_interest_too(aave, size, asked):
-    venue = await venue_of(aave, own_usdc=20_000, keeps=True)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE, own_usdc=20_000, keeps=True)
     signature = "liquidationCall(address,address,address,uint256,bool)"
     expected = calldata(signature, WETH_TOKEN, USDC_TOKEN, ALICE, asked, False)
     assert venue.call(liquidation(size), ()).data == expected
 
 
 async def test_a_stored_sale_sells_what_was_seized_at_the_current_price(aave):
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
 
     def swap(least):
         return uniswap_v3.swap(DEX, PATH, 21 * WAD // 10, least, KEEPER, START_S + 600)
@@ -311,8 +312,7 @@ def test_shares_are_taken_for_the_bonus_after_the_protocols_fee(bonus, minimum, 
 
 
 async def test_observed_liquidations_are_valued_unless_a_token_is_unknown(aave):
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
     logs = [liquidated(), liquidated(debt=BOB), liquidated(collateral=BOB), event(POOL, ())]
     (seen,) = venue.liquidations(logs)
     assert (seen.key, seen.repaid, seen.bonus) == (ALICE, 4_000 * 10**6, 180 * 10**6)
@@ -328,8 +328,7 @@ async def test_quotes_are_prepared_for_closeness_to_liquidation_before_size(aave
     monkeypatch.setattr(indexed, "MAX_AT_RISK", 1)
     aave.borrow(BOB, 1, 1_584)
     aave.borrow(CAROL, 1_000, 1_000_000)
-    venue = await venue_of(aave)
-    await venue.view([BOB, CAROL], aave.chain.header)
+    venue = await viewed(aave, BOB, CAROL)
     aave.chain.asked.clear()
     await venue.maintain(aave.chain.header)
     quotes = [call.data[4:] for call in aave.chain.asked if call.to == DEX.quoter]
@@ -397,8 +396,7 @@ def test_a_step_must_name_a_padded_address(account):
 
 
 async def test_profit_is_counted_at_the_prices_of_tokens_their_shares_and_gas(aave):
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
     dollar, ether = Price(DOLLAR, 6), Price(2_000 * DOLLAR, 18)
     prices = {USDC_TOKEN: dollar, aave.usdc.share: dollar, WETH_TOKEN: ether}
     prices |= {aave.weth.share: ether, NATIVE: ether}
@@ -427,8 +425,7 @@ async def test_a_forecast_holds_only_the_borrowers_that_the_new_price_makes_liqu
 
 
 async def test_a_forecast_must_be_from_half_to_twice_the_present_price(aave):
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
     for price in (1_000 * DOLLAR, 4_000 * DOLLAR):
         assert await venue.forecast({WETH: price}) is None
     for prices in ({WETH: 1_000 * DOLLAR - 1}, {WETH: 4_000 * DOLLAR + 1}, {symbol("X"): 0}):
@@ -454,8 +451,7 @@ def pegged_feeds(aave, auctioned=AGGREGATOR):
 async def test_an_announced_answer_moves_a_price_that_is_pegged_to_its_feed(aave):
     pegged_feeds(aave)
     aave.borrow(BOB, 10, 15_000)
-    venue = await venue_of(aave)
-    await venue.view([BOB], aave.chain.header)
+    venue = await viewed(aave, BOB)
     await venue.find_feeds(aave.chain.header)
     assert await venue.forecast({}, {AGGREGATOR: 1_900 * DOLLAR}) is None
     _, view = await venue.forecast({}, {AGGREGATOR: 1_800 * DOLLAR})
@@ -467,8 +463,7 @@ async def test_an_announced_answer_moves_a_price_that_is_pegged_to_its_feed(aave
 async def test_a_price_that_derives_from_a_configured_reserves_feed_moves_with_it(aave):
     pegged_feeds(aave)
     aave.borrow(BOB, 10, 15_000)
-    venue = await venue_of(aave)
-    await venue.view([BOB], aave.chain.header)
+    venue = await viewed(aave, BOB)
     await venue.find_feeds(aave.chain.header)
     assert await venue.forecast({USDC: 11 * DOLLAR // 10}) is not None
     aave.chain.on(ADAPTER, "PEG_TO_BASE()", [DOLLAR_FEED])
@@ -482,8 +477,7 @@ async def test_a_price_that_derives_from_a_configured_reserves_feed_moves_with_i
 async def test_a_debt_is_auctioned_if_one_of_its_borrowers_prices_is(aave, auctioned, ppm):
     pegged_feeds(aave, auctioned)
     aave.usdc.supplied[BOB], aave.usdc.borrowed[BOB] = 10_000 * 10**6, 5_500 * 10**6
-    venue = await venue_of(aave)
-    await venue.view([ALICE, BOB], aave.chain.header)
+    venue = await viewed(aave, ALICE, BOB)
     assert (venue.auctioned_ppm, venue.has_new_prices) == (None, True)
     await venue.find_feeds(aave.chain.header)
     assert (venue.auctioned_ppm, venue.has_new_prices) == (ppm, False)
@@ -491,8 +485,7 @@ async def test_a_debt_is_auctioned_if_one_of_its_borrowers_prices_is(aave, aucti
 
 async def test_a_quoted_borrower_is_shown_at_once_and_confirmed_by_the_next_view(aave):
     aave.borrow(BOB, 10, 15_000)
-    venue = await venue_of(aave)
-    await venue.view([BOB], aave.chain.header)
+    venue = await viewed(aave, BOB)
     await venue.maintain(aave.chain.header)
     aave.chain.tokens[WETH_TOKEN].price = 1_800 * DOLLAR
     aave.borrow(BOB, 10, 1_000)  # a repayment that the book has not seen
@@ -545,8 +538,7 @@ async def test_a_debt_in_any_reserve_is_read_from_that_reserves_debt_token(aave)
     ids=["a failing route", "one old quote", "lost races", "the pool's refusal"],
 )
 async def test_a_route_rests_only_for_failures_of_its_own(aave, blocks, reason, simulated, rests):
-    venue = await venue_of(aave, sales=(sales := Sales(DEX)))
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE, sales=(sales := Sales(DEX)))
     sale = step(StepKind.SWAP, ROUTER, asset_in=WETH, asset_out=USDC, amount=WAD)
     for block in blocks:
         venue.tasks.note_failure(
@@ -557,8 +549,7 @@ async def test_a_route_rests_only_for_failures_of_its_own(aave, blocks, reason, 
 
 
 async def test_a_position_whose_confirmation_is_empty_is_listed_with_that_reason(aave):
-    venue = await venue_of(aave)
-    await venue.view([ALICE], aave.chain.header)
+    venue = await viewed(aave, ALICE)
     aave.chain.on(POOL, "getUserConfiguration(address)", lambda _: None)
     with pytest.raises(ValueError, match="did not return the position"):
         await venue.view([ALICE], aave.chain.mine())

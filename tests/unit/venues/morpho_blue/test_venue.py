@@ -82,11 +82,9 @@ async def test_positions_share_the_columns_of_their_market_only(morpho):
     morpho.positions[FIRST][BOB] = morpho.positions[second][ALICE] = 10 * WAD, 10**9
     venue = venue_of(morpho)
     await venue.view([FIRST + ALICE, FIRST + BOB, second + ALICE], morpho.chain.header)
-    assert (venue.book.columns, venue.scores.debtor_count, venue.scores.near_count) == (
-        {0, 1, 2, 3},
-        3,
-        1,
-    )
+    assert venue.book.columns == {0, 1, 2, 3}
+    assert venue.scores.debtor_count == 3
+    assert venue.scores.near_count == 1
 
 
 @pytest.mark.parametrize(("debt", "is_noticed"), [(9_999_999, False), (10**7, True)])
