@@ -16,7 +16,7 @@ from typer.core import TyperGroup
 
 from keeper import __version__
 from keeper.cli.commands import COMMANDS, SECTIONS, SHORTCUTS, Command
-from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.errors import ConfigError, FlowkeeperError, first_error
 from keeper.common.text import printable
 
 ABOUT = (
@@ -239,9 +239,7 @@ def main() -> None:
 
 def exit_with_error(error: BaseException) -> NoReturn:
     """Print an expected error and exit with its status. Raise any other error again."""
-    cause = error
-    while isinstance(cause, BaseExceptionGroup):  # from a nursery: the first error is the cause
-        cause = cause.exceptions[0]
+    cause = first_error(error)
     if isinstance(cause, KeyboardInterrupt):
         sys.exit(130)  # the shell convention for SIGINT
     if isinstance(cause, OSError) and cause.filename is not None:

@@ -37,19 +37,14 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 if item:
                     yield "net result", f"{truncated_dollars(item)}; see `keeper wallet income`"
             case "guards":
-                yield from (
-                    ("guards", f"{account['account']} at {guard_text(account)}") for account in item
-                )
+                for account in item:
+                    yield "guards", f"{account['account']} at {guard_text(account)}"
             case "chains":
-                yield from (
-                    (chain_name(int(chain)), chain_text(chain_status))
-                    for chain, chain_status in item.items()
-                )
+                for chain, chain_status in item.items():
+                    yield chain_name(int(chain)), chain_text(chain_status)
             case "lanes":
-                yield from (
-                    (ACCOUNT_LABELS.get(role, f"{role} account"), address)
-                    for role, address in item.items()
-                )
+                for role, address in item.items():
+                    yield ACCOUNT_LABELS.get(role, f"{role} account"), address
             case "keccak":
                 pass  # the hashing library matters only for benchmarks
             case "phase" if item == "alone":
@@ -66,10 +61,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "agreed blocks", ", ".join(blocks)
             case "peers" if item:
                 linked = sum(peer["connected"] or peer.get("relayed", False) for peer in item)
-                yield (
-                    "peers",
-                    f"{linked} of {count(len(item), 'peer')} linked; see `keeper network peers`",
-                )
+                peers = count(len(item), "peer")
+                yield "peers", f"{linked} of {peers} linked; see `keeper network peers`"
             case "prices":
                 text = (
                     f"{market} {truncated_dollars(price // E8_PER_UUSD)}"

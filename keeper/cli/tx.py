@@ -10,6 +10,8 @@ request is selected by a prefix of its id or of one of its transaction hashes.
 The JSON output calls a stored request a `task`, and the role of its sending account a `lane`.
 """
 
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -41,14 +43,15 @@ _SENTENCES = {
 }
 
 
-def _ledger(home: Path) -> tuple[Store, TransactionLedger]:
+@contextmanager
+def _ledger(home: Path) -> Iterator[TransactionLedger]:
     path = config.load(home.resolve()).store_file
     if not path.exists():
         raise ConfigError(
             "this home has no transaction ledger yet", where=str(path), remedy="keeper run"
         )
-    store = Store(path, read_only=True)
-    return store, TransactionLedger(store)
+    with closing(Store(path, read_only=True)) as store:
+        yield TransactionLedger(store)
 
 
 def _find(ledger: TransactionLedger, name: str) -> LedgerTask:
@@ -113,11 +116,8 @@ def list_tasks(
     as_json: JsonFlag = False,
 ) -> None:
     """Show the newest requests. A request may have several transactions, with rising fees."""
-    store, ledger = _ledger(home)
-    try:
+    with _ledger(home) as ledger:
         tasks = ledger.recent(limit, state)
-    finally:
-        store.close()
     if as_json:
         print_json([_json(task) for task in tasks])
         return
@@ -140,28 +140,18 @@ def list_tasks(
 @app.command()
 def show(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show one request and every transaction signed for it."""
-    store, ledger = _ledger(home)
-    try:
+    with _ledger(home) as ledger:
         task = _find(ledger, name)
-    finally:
-        store.close()
     shown = _json(task)
     if as_json:
         print_json(shown)
         return
     attempts = shown.pop("attempts")
-    printable = {
-        key: "0x" + value.hex() if isinstance(value, bytes) else value
-        for key, value in shown.items()
-    }
-    labels = {"task": "request", "lane": "account"}
-    print_rows(
-        "Request",
-        [
-            (labels.get(key, key), "–" if value is None else value)
-            for key, value in printable.items()
-        ],
-    )
+    labels, rows = {"task": "request", "lane": "account"}, []
+    for key, value in shown.items():
+        text = "0x" + value.hex() if isinstance(value, bytes) else value
+        rows.append((labels.get(key, key), "–" if value is None else text))
+    print_rows("Request", rows)
     print_table(
         ("transaction", "for", "tip", "max fee", "gas", "at block"),
         [
@@ -196,22 +186,12 @@ def advice(task: LedgerTask) -> str:
 @app.command()
 def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show the history of one request."""
-    store, ledger = _ledger(home)
-    try:
+    with _ledger(home) as ledger:
         task = _find(ledger, name)
         history = ledger.history(task.request.key)
-    finally:
-        store.close()
     if as_json:
-        print_json(
-            {
-                "task": task.request.key,
-                "story": [
-                    {"at": event.at, "state": event.state, "text": event.text} for event in history
-                ],
-                "advice": advice(task),
-            }
-        )
+        story = [{"at": event.at, "state": event.state, "text": event.text} for event in history]
+        print_json({"task": task.request.key, "story": story, "advice": advice(task)})
         return
     out = console()
     out.print(f"Request {task.request.key.hex()}: {task.request.why or 'no reason given'}")

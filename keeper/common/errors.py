@@ -12,7 +12,10 @@
 Expected outcomes, such as verdicts and reason codes, are return values and not exceptions.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import Enum, auto
+from typing import overload
 
 from keeper.common.reasons import Reason
 
@@ -130,7 +133,19 @@ class RemoteFault(FlowkeeperError):
         return self.failure in (Failure.UNANSWERED, Failure.FAILED, Failure.MALFORMED)
 
 
-def first_error[E: BaseException](group: BaseExceptionGroup[E]) -> E:
-    """Return the first exception of a group, which may be nested."""
-    inner = group.exceptions[0]
-    return first_error(inner) if isinstance(inner, BaseExceptionGroup) else inner
+@overload
+def first_error[E: BaseException](error: BaseExceptionGroup[E]) -> E: ...
+@overload
+def first_error(error: BaseException) -> BaseException: ...
+def first_error(error: BaseException) -> BaseException:
+    """Return the first exception of a group, which may be nested, or any other exception itself."""
+    return first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+@contextmanager
+def as_config_error(*kinds: type[Exception], where: str = "", remedy: str = "") -> Iterator[None]:
+    """Report an exception of some kinds as a `ConfigError` with the same text."""
+    try:
+        yield
+    except kinds as error:
+        raise ConfigError(str(error), where=where, remedy=remedy) from error

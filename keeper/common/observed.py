@@ -62,11 +62,6 @@ class Observed[T]:
         """Make a read due, because something has changed the value. It counts until then."""
         self.schedule.doubt()
 
-    def forget(self) -> None:
-        """Drop the value, and make a read due."""
-        self._value, self._read_at = None, NEVER
-        self.schedule.doubt()
-
     def restore(self, value: T, age_s: float) -> None:
         """Take a value that was read some time ago, for example by an earlier process."""
         self._value, self._read_at = value, Instant(self._clock.now() - age_s)

@@ -4,7 +4,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from keeper.common.sections import Section
+from keeper.common.sections import Section, about
 
 MAX_SHIPMENTS_PER_WINDOW = 256
 """Shipments per window, whatever their outcome. This bounds the stored history."""
@@ -14,49 +14,33 @@ _USD = 10**6
 class RoutingLimits(Section, frozen=True):
     """Limits on the transfers that a routing policy makes with your funds."""
 
-    transfer_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum value of one transfer.")
-    ] = 10_000
+    transfer_usd: Annotated[int, about("Maximum value of one transfer.", ge=1)] = 10_000
     window_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum total value of the transfers in one window.")
+        int, about("Maximum total value of the transfers in one window.", ge=1)
     ] = 50_000
     window_s: Annotated[
         int, msgspec.Meta(ge=1, le=7 * 86_400, description="Length of that window.")
     ] = 3_600
     exposure_usd: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1, description="Maximum value in flight on bridges that share their signers."
-        ),
+        int, about("Maximum value in flight on bridges that share their signers.", ge=1)
     ] = 50_000
     transfers: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1, le=64, description="Maximum concurrent transfers. Each costs two reads per poll."
-        ),
+        int, about("Maximum concurrent transfers. Each costs two reads per poll.", ge=1, le=64)
     ] = 4
     deadline_s: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum 95th-percentile latency of a bridge route.")
+        int, about("Maximum 95th-percentile latency of a bridge route.", ge=1)
     ] = 3_600
     cost_ppm: Annotated[
         int,
-        msgspec.Meta(
-            ge=1,
-            description="Maximum cost of a transfer in ppm of its value: bridge fee, native fee "
-            "and gas.",
+        about(
+            "Maximum cost of a transfer in ppm of its value: bridge fee, native fee and gas.", ge=1
         ),
     ] = 3_000
     coin_wei: Annotated[
-        int,
-        msgspec.Meta(
-            ge=0, description="Maximum native-token fee that a bridge may charge, excluding gas."
-        ),
+        int, about("Maximum native-token fee that a bridge may charge, excluding gas.", ge=0)
     ] = 10**16
     late_after: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1, description="A transfer is late after this many times its route's p95 latency."
-        ),
+        int, about("A transfer is late after this many times its route's p95 latency.", ge=1)
     ] = 4
 
 

@@ -1,11 +1,15 @@
 """Connect the hedged groups and the exchanges' background work to the guard (a `JointPlanner`)."""
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 
 import trio
 
+from keeper.common.errors import RemoteFault
+from keeper.common.schedule import Backoff, Schedule
 from keeper.common.timing.clock import Clock
 from keeper.guard.account_record import AccountRecord
+from keeper.guard.history import DAY_S
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.carry import CarryMonitor
 from keeper.guard.margin.directory import lending_of
@@ -13,14 +17,18 @@ from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.matching import HedgeInputs
 from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.margin.unknown_outcomes import resolve_outcomes
-from keeper.guard.margin.venue import MarginVenue
+from keeper.guard.margin.venue import UNREPORTED, MarginVenue
 from keeper.guard.margin.wallets import WalletWatch
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import GuardedVenue, VenueDirectory, VenueReading
 from keeper.guard.protection import STALE_S, AccountProtection
+from keeper.guard.rescue import RescueState
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
+
+CHECK_S = 5
+LOOK_UPS = Backoff(CHECK_S, 600, share=0.1)
+"""An action is looked up again after a tenth of the time for which it has been unknown."""
 
 
 class Hedges:
@@ -119,3 +127,27 @@ class Hedges:
     def has_dependents(self, key: bytes) -> bool:
         """Return whether an account is in a group, whose legs are reduced only together."""
         return bool(self.monitor.groups_of(key))
+
+
+async def resolve_outcomes(venue: MarginVenue, journal: RescueJournal) -> None:
+    """Look up the last day's unconfirmed actions until cancelled, so limits count what moved."""
+    look_ups: dict[bytes, Schedule] = {}
+    while True:
+        await trio.sleep(CHECK_S)
+        unknown = [
+            rescue
+            for rescue in journal.rescues.values()
+            if rescue.venue == venue.name
+            and (
+                rescue.missing
+                if rescue.state is RescueState.FAILED
+                else rescue.result == UNREPORTED
+            )
+            and venue.clock() - rescue.began_s < DAY_S
+        ]
+        look_ups = {one.id: look_ups.get(one.id) or Schedule(LOOK_UPS) for one in unknown}
+        for rescue in (one for one in unknown if look_ups[one.id].is_due()):
+            look_ups[rescue.id].fail("its outcome is unknown")
+            with suppress(RemoteFault):
+                if resolved := await venue.resolve(rescue):
+                    await journal.save([resolved], int(venue.clock()))

@@ -31,7 +31,6 @@ class GuardService:
     """The guard of one node.
 
     Args:
-        host: the node.
         searches_loans: whether it looks for new loans of the guarded addresses.
 
     Raises:

@@ -39,7 +39,6 @@ class FundingSource:
     """One way to improve one account.
 
     Args:
-        method: its kind.
         id: stable between readings; failures and transfer times are recorded under it.
         name: for people, such as "USDC on Base".
         capacity: the maximum that it can do for this account, whatever the reserve holds.

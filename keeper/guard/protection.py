@@ -205,7 +205,7 @@ def assess(
         state, reason, shortage = ProtectionState.PROTECTED, decision.why, Shortage.NONE
     elif not live:
         state = ProtectionState.UNPROTECTED
-        unused = ", not even under the signed orders" * has_orders
+        unused = ", not even under the signed orders" if has_orders else ""
         reason = f"the keeper is not in live mode and sends nothing{unused}; {decision.why}"
     elif endangered:
         acts = bool(decision.actions) and health >= PPM

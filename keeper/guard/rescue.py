@@ -105,7 +105,6 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
     Args:
         id: 32 random bytes.
         account: the key of the guarded account.
-        method: its kind.
         amount: the debt that it repays, or the funds that it delivers.
         health_ppm: the account's health factor when it was decided.
         why: the decision as a sentence.

@@ -37,11 +37,7 @@ class Guard:
     """Guards accounts with one keeper's funds.
 
     Args:
-        store: accounts and rescues.
-        venues: where the accounts are.
         mode: live mode sends every rescue, and shadow mode those under permitted orders.
-        metrics: the instruments.
-        clock: gives the time.
         blocking: runs database writes; by default in a thread.
         background: the accounts are other people's, so they are read less often, and their
             requests wait for those of the operator's own accounts.

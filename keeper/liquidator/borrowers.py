@@ -101,10 +101,8 @@ class BorrowerSet:
 
     def next_batch(self) -> list[bytes]:
         """Return the users to read in this block, sorted."""
-        first, self._batch_end = (
-            self._read_count,
-            min(self._read_count + MAX_UNREAD, len(self._borrowers)),
-        )
+        first = self._read_count
+        self._batch_end = min(self._read_count + MAX_UNREAD, len(self._borrowers))
         size = min(ROTATION_SIZE, first)
         chosen = {self._borrowers[(self._rotation + at) % first] for at in range(size)}
         self._rotation = (self._rotation + size) % first if first else 0

@@ -67,10 +67,8 @@ def _summary_clauses(venue: Mapping[str, Any]) -> Iterator[str]:
         yield f"{count(venue['unread'], 'position')} still to be read"
     yield ", ".join(f"{number} {outcome}" for outcome, number in venue["acts"].items())
     if venue["predicted_uusd"] or venue["realised_uusd"]:
-        earned, expected = (
-            truncated_dollars(venue["realised_uusd"]),
-            truncated_dollars(venue["predicted_uusd"]),
-        )
+        earned = truncated_dollars(venue["realised_uusd"])
+        expected = truncated_dollars(venue["predicted_uusd"])
         yield f"{earned} earned of {expected} expected"
     if venue["kept_uusd"]:
         yield f"{truncated_dollars(venue['kept_uusd'])} kept unsold"

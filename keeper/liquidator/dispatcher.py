@@ -75,7 +75,6 @@ class ActDispatcher:
     """Starts the acts of one venue and counts their results, in µUSD since the node's start.
 
     Args:
-        name, venue: the venue.
         services: shared by all venues.
         report: called with a subject and an error, or with an empty text when the error is over.
         scoreboard: compares the decisions with the liquidations on chain, if the venue has one.

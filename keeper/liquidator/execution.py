@@ -276,10 +276,8 @@ class _ActExecution:
         if self._live:
             self.acts.begin(self.started)
         # `code` is the helper contract's code, for simulating it before it is deployed.
-        code, simulations = (
-            b"" if single_call is None else single_call.code,
-            list[tuple[Simulation, Fees]](),
-        )
+        code = b"" if single_call is None else single_call.code
+        simulations = list[tuple[Simulation, Fees]]()
         try:
             outcome = await self._submit(
                 plan,

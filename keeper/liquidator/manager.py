@@ -13,7 +13,7 @@ import trio
 
 from keeper.chain.port import Chain
 from keeper.common.condition import Condition, Remedy, State, check, unknown
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.errors import ConfigError, RemoteFault, as_config_error, first_error
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Backoff
@@ -92,12 +92,8 @@ class VenueManager:
         self._policy = None
         if self._specs:
             import_module("keeper.liquidator.runner")  # before the guard runs
-            try:
+            with as_config_error(LookupError, where=config_path, remedy="`keeper policy list`"):
                 self._policy = control_of(store).configured_spec(config, KIND)
-            except LookupError as error:
-                raise ConfigError(
-                    str(error), where=config_path, remedy="`keeper policy list`"
-                ) from error
         self._services = RunnerServices(
             config.home,
             store,
@@ -150,7 +146,9 @@ class VenueManager:
                 self._errors[spec.name], retry = str(fault), AFTER_BAD_ANSWER
             except Exception as error:
                 log.exception("venue_failed", venue=spec.name)
-                self._errors[spec.name] = f"the liquidator failed and restarts: {_cause(error)}"
+                cause = first_error(error)
+                text = f"the liquidator failed and restarts: {type(cause).__name__}: {cause}"
+                self._errors[spec.name] = text
             has_lasted = trio.current_time() - began > AFTER_FAILURE.max_s
             failures = 1 if has_lasted else failures + 1
             await trio.sleep(retry.pause_s(failures))
@@ -226,10 +224,3 @@ def venue_condition(row: Json[VenueRow] | Json[UnopenedVenue]) -> Condition:
     name, error = row["venue"], row["trouble"]
     step = Remedy("See the venue's status:", "keeper status")
     return check("venue", name, error and f"{name}: {error}", step)
-
-
-def _cause(error: BaseException) -> str:
-    """Return the type and message of the first error inside nested exception groups."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return f"{type(error).__name__}: {error}"

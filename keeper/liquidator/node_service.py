@@ -27,7 +27,6 @@ class LiquidatorService:
     it runs without liquidators and reports the cause.
 
     Args:
-        host: the node.
         guarded: returns the addresses that must not be liquidated.
         on_price: is called with a venue's name when one of its prices was pushed.
 

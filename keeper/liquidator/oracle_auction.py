@@ -115,7 +115,6 @@ class OracleAuctionBidder:
         auction: the event stream and the relay.
         policy: the policy, with its own state.
         signer: the bidding account. With None, bids are only counted.
-        bids: stores the open bids.
     """
 
     def __init__(

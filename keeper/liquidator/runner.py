@@ -381,10 +381,8 @@ class VenueRunner:
             # A log names its block. The rest of that header is estimated from the last poll.
             elapsed_s = int(trio.current_time() - self._polled_at)
             head = replace(polled, ref=block, timestamp=Timestamp(polled.timestamp + elapsed_s))
-            self._pushed, venue.guarded = (
-                (block.number, trio.current_time()),
-                self._services.guarded(),
-            )
+            self._pushed = (block.number, trio.current_time())
+            venue.guarded = self._services.guarded()
             pending = self.acts.pending_accounts
             if view := await venue.pushed_view(head, answers):
                 await self._decide(view, head, nursery)

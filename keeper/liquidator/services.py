@@ -24,11 +24,8 @@ class RunnerServices:
 
     Args:
         home: the node's data directory, whose `keeper.toml` has the policy's settings.
-        store: the database.
-        executor: sends transactions.
         keeper: the address that sends the liquidations, and that pays and is paid.
         record: takes entries for the node's log of decisions and receipts.
-        metrics: the node's metrics.
         spending_locks: one lock per chain, held while the keeper's own funds are spent.
         guarded: returns the addresses that must not be liquidated.
         on_price: called with a venue's name when one of its prices was pushed.

@@ -57,8 +57,7 @@ from keeper.node.api.status import StatusRoutes
 from keeper.node.base import BaseNode
 from keeper.node.dashboard.overview import Overview
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
-from keeper.node.monitoring.overdue import OverdueWork
-from keeper.node.monitoring.overdue_causes import StoredCauses
+from keeper.node.monitoring.overdue import OverdueWork, StoredCauses
 from keeper.node.services import ServiceHost, Services
 from keeper.node.startup import wait_for_endpoints
 from keeper.settings.config import Config

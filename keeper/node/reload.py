@@ -17,7 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from keeper.bridges.settings import bridges_of_home
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError, LocalError, as_config_error, first_error
 from keeper.node.policy_runtime.control import PolicyControl
 from keeper.settings import config
 from keeper.settings.sections import MODES
@@ -68,8 +68,7 @@ class _Reloads:
 
     def refuse(self, error: BaseException) -> None:
         """Report why the new settings are not used, also to the command that waits for them."""
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
+        error = first_error(error)
         self.refusal = str(error) if isinstance(error, LocalError) else repr(error)
         log.warning("reload_refused", error=self.refusal)
         if self._taken is not None and self._taken == self._stamp():
@@ -157,10 +156,8 @@ def _load_validated(current: config.Config) -> config.Config:
     bridges_of_home(settings)
     venues = venues_of(settings.venues, config_path)
     if settings.mode_of(Kind.LIQUIDATION) != "off" and any(venue.liquidate for venue in venues):
-        try:  # a node with guarded accounts would start without its liquidators
+        with as_config_error(LookupError, OSError, ValueError, where=config_path):
             PolicyControl().configured_spec(settings, Kind.LIQUIDATION)
-        except (LookupError, OSError, ValueError) as error:
-            raise ConfigError(str(error), where=config_path) from error
     return settings
 
 

@@ -24,7 +24,7 @@ from typing import Annotated, Any
 import msgspec
 
 from keeper.common.errors import ConfigError
-from keeper.common.sections import convert
+from keeper.common.sections import about, convert
 from keeper.common.sections import readable_error as readable_error
 from keeper.common.storage.files import parse_toml, read_password, read_text
 from keeper.common.units import ChainId, symbol
@@ -86,43 +86,38 @@ class Config(Section, frozen=True, kw_only=True):
     chains: dict[ChainId, ChainSection] = msgspec.field(default_factory=dict)
     policies: Annotated[
         dict[str, str],
-        msgspec.Meta(
-            description="The policy to run for each kind, such as liquidation or routing: the name "
+        about(
+            "The policy to run for each kind, such as liquidation or routing: the name "
             "of an installed policy, or path.py:Class, from the working directory or else the "
             "home."
         ),
     ] = msgspec.field(default_factory=dict)
     modes: Annotated[
         dict[str, str],
-        msgspec.Meta(
-            description="The mode of each policy kind, if it is lower than node.mode; "
+        about(
+            "The mode of each policy kind, if it is lower than node.mode; "
             "`keeper policy promote` writes it."
         ),
     ] = msgspec.field(default_factory=dict)
     policy: Annotated[
         dict[str, dict[str, Any]],
-        msgspec.Meta(
-            description="[policy.KIND]: settings of that policy; `keeper policy schema` lists them."
-        ),
+        about("[policy.KIND]: settings of that policy; `keeper policy schema` lists them."),
     ] = msgspec.field(default_factory=dict)
     venues: Annotated[
         dict[str, dict[str, Any]],
-        msgspec.Meta(
-            description="[venues.NAME]: third-party markets; see docs/how-to/add-a-venue.md."
-        ),
+        about("[venues.NAME]: third-party markets; see docs/how-to/add-a-venue.md."),
     ] = msgspec.field(default_factory=dict)
     bridges: Annotated[
         dict[str, dict[str, Any]],
-        msgspec.Meta(
-            description="[bridges.NAME]: bridges that this keeper uses and whose messages it "
+        about(
+            "[bridges.NAME]: bridges that this keeper uses and whose messages it "
             "relays; see docs/how-to/configure-bridges.md."
         ),
     ] = msgspec.field(default_factory=dict)
     exchanges: Annotated[
         dict[str, dict[str, Any]],
-        msgspec.Meta(
-            description="[exchanges.NAME]: venues with margin accounts; see "
-            "docs/how-to/guard-derivatives.md."
+        about(
+            "[exchanges.NAME]: venues with margin accounts; see docs/how-to/guard-derivatives.md."
         ),
     ] = msgspec.field(default_factory=dict)
     guard: GuardSection = GuardSection()

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, KdfCost
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError, LocalError, as_config_error
 from keeper.common.storage.files import read_text, replace_file
 from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
@@ -99,12 +99,9 @@ def create(
                 remedy="give one for each chain",
             )
     for urls in filter(None, endpoints.values()):
-        try:
+        remedy = "for instance, 31501=http://127.0.0.1:8545"
+        with as_config_error(ValueError, where="--rpc", remedy=remedy):
             ChainSection(rpc=urls)
-        except ValueError as error:
-            raise ConfigError(
-                str(error), where="--rpc", remedy="for instance, 31501=http://127.0.0.1:8545"
-            ) from error
     if p2p_port is not None and not 1 <= p2p_port <= 65_535:
         raise ConfigError(
             f"{p2p_port} is not a valid port", where="--p2p-port", remedy="1 to 65535"
@@ -113,17 +110,24 @@ def create(
         raise ConfigError(
             f"both ports are {http_port}", where="--http-port", remedy="choose another one"
         )
-    text = _settings_text(
-        home,
-        mode=mode,
-        password_file=str(password_file.expanduser().resolve()) if password_file else "",
-        p2p_port=p2p_port,
-        bootstrap=bootstrap,
-        http_port=http_port,
-        endpoints=endpoints,
-        address=address,
-        sections=sections,
-    )
+    try:
+        text = template.render(
+            mode=mode,
+            password_file=str(password_file.expanduser().resolve()) if password_file else "",
+            p2p_port=p2p_port,
+            bootstrap=bootstrap,
+            http_port=http_port,
+            endpoints=endpoints,
+            address=address,
+        )
+        text += sections
+        check_addresses(config.read(home, tomllib.loads(text)).p2p, "the command line")
+    except (msgspec.ValidationError, ValueError) as error:
+        raise ConfigError(
+            config.readable_error(str(error)),
+            where="the command line",
+            remedy="`keeper init --help` describes each option",
+        ) from error
     home.mkdir(parents=True, exist_ok=True)
     new_keys = keys.create(home / "keys", password, work, operator)
     if network_file is not None:
@@ -161,44 +165,6 @@ def write_settings(path: Path, text: str) -> None:
     path.chmod(mode)
 
 
-def _settings_text(
-    home: Path,
-    *,
-    mode: str,
-    password_file: str,
-    p2p_port: int | None,
-    bootstrap: tuple[str, ...],
-    http_port: int,
-    endpoints: dict[ChainId, tuple[str, ...]],
-    address: str,
-    sections: str,
-) -> str:
-    """Return a `keeper.toml` that a node can read.
-
-    Raises:
-        ConfigError: a value is invalid.
-    """
-    try:
-        text = template.render(
-            mode=mode,
-            password_file=password_file,
-            p2p_port=p2p_port,
-            bootstrap=bootstrap,
-            http_port=http_port,
-            endpoints=endpoints,
-            address=address,
-        )
-        text += sections
-        check_addresses(config.read(home, tomllib.loads(text)).p2p, "the command line")
-    except (msgspec.ValidationError, ValueError) as error:
-        raise ConfigError(
-            config.readable_error(str(error)),
-            where="the command line",
-            remedy="`keeper init --help` describes each option",
-        ) from error
-    return text
-
-
 def join_network(
     home: Path,
     network_file: Path,
@@ -231,10 +197,8 @@ def join_network(
     if listens and settings.network_file.exists():
         raise ConfigError("this keeper is in a network already", where=str(path))
     spec = network.load(network_file)
-    known = settings.endpoints | {
-        chain: urls for chain, urls in endpoints.items() if chain not in settings.endpoints
-    }
-    missing = [chain.id for chain in spec.chains if chain.id not in known]
+    added = {chain: urls for chain, urls in endpoints.items() if chain not in settings.chains}
+    missing = [chain.id for chain in spec.chains if chain.id not in {*settings.chains, *added}]
     if missing:
         raise ConfigError(
             f"no endpoint for chain {missing[0]}",
@@ -246,11 +210,7 @@ def join_network(
         if not settings.settings_of("liquidation"):  # tuned settings show a deliberate choice
             parts[0] = template.with_member_policy(parts[0])
         parts.append(template.p2p_text(p2p_port, bootstrap, address) + sections)
-    parts += [
-        template.chain_text(chain, urls)
-        for chain, urls in known.items()
-        if chain not in settings.endpoints
-    ]
+    parts += [template.chain_text(chain, urls) for chain, urls in added.items()]
     text = "\n".join(parts)
     try:
         where = str(path) if listens else "the command line"

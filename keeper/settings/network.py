@@ -307,34 +307,25 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
     for market, threshold in thresholds.items():
         if market not in row["feeds"] or int(threshold) < 0:
             raise ValueError(f"the threshold of {market} is negative or has no feed")
+    contracts = ((name, read_bytes(address, 20)) for name, address in row["contracts"].items())
+    tokens = (
+        Token(symbol(token["asset"]), read_bytes(token["address"], 20), int(token["decimals"]))
+        for token in row["tokens"]
+    )
+    feeds = (
+        Feed(
+            symbol(name),
+            read_bytes(address, 20),
+            int(heartbeats.get(name, 0)),
+            int(thresholds.get(name, 0)),
+        )
+        for name, address in row["feeds"].items()
+    )
     return ChainSpec(
         ChainId(int(row["id"])),
-        tuple(
-            sorted((name, read_bytes(address, 20)) for name, address in row["contracts"].items())
-        ),
-        tuple(
-            sorted(
-                (
-                    Token(symbol(t["asset"]), read_bytes(t["address"], 20), int(t["decimals"]))
-                    for t in row["tokens"]
-                ),
-                key=lambda token: token.asset,
-            )
-        ),
-        tuple(
-            sorted(
-                (
-                    Feed(
-                        symbol(market),
-                        read_bytes(address, 20),
-                        int(heartbeats.get(market, 0)),
-                        int(thresholds.get(market, 0)),
-                    )
-                    for market, address in row["feeds"].items()
-                ),
-                key=lambda feed: feed.market,
-            )
-        ),
+        tuple(sorted(contracts)),
+        tuple(sorted(tokens, key=lambda token: token.asset)),
+        tuple(sorted(feeds, key=lambda feed: feed.market)),
         int(row["start_block"]),
         int(row["finality_depth"]),
         **_read_added_fields(ChainSpec, row),
@@ -384,12 +375,9 @@ def _unknown_fields(value: dict[str, Any]) -> list[str]:
     # Clients read "rpc" and "api", and no digest covers them.
     known = {"network", "rpc", "api", *(field.name for field in fields(NetworkSpec))}
     unknown = value.keys() - known
+    known_of_chain = {"heartbeats", "thresholds", *(field.name for field in fields(ChainSpec))}
     for row in value["chains"]:
-        unknown |= row.keys() - {
-            "heartbeats",
-            "thresholds",
-            *(field.name for field in fields(ChainSpec)),
-        }
+        unknown |= row.keys() - known_of_chain
     return sorted(unknown)
 
 

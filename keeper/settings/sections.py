@@ -17,6 +17,7 @@ from keeper.common.endpoint_url import redact_url
 from keeper.common.hex_input import read_bytes
 from keeper.common.routing_limits import RoutingLimits as RoutingLimits
 from keeper.common.sections import Section as Section
+from keeper.common.sections import about
 
 MODES = ("off", "shadow", "dry", "live")
 SENDER_ROLES = ("urgent", "settlement", "housekeeping")
@@ -85,22 +86,22 @@ class NodeSection(Section, frozen=True):
 
     mode: Annotated[
         str,
-        msgspec.Meta(
-            description="off (read chains), shadow (decide locally, and execute only the guard's "
+        about(
+            "off (read chains), shadow (decide locally, and execute only the guard's "
             "signed orders), dry (simulate, send nothing) or live."
         ),
     ]
     password_file: Annotated[
         str,
-        msgspec.Meta(
-            description="A private file whose first line is the password of the keys. Without it, "
+        about(
+            "A private file whose first line is the password of the keys. Without it, "
             "the keeper uses $KEEPER_PASSWORD or prompts at the terminal."
         ),
     ] = ""
     full_history: Annotated[
         bool,
-        msgspec.Meta(
-            description="Build the index of a network's chains from all logs since the deployment, "
+        about(
+            "Build the index of a network's chains from all logs since the deployment, "
             "and take no table from peers. The endpoints must keep those logs."
         ),
     ] = False
@@ -115,21 +116,18 @@ class P2p(Section, frozen=True):
 
     listen: Annotated[
         str,
-        msgspec.Meta(
-            description="The multiaddress to listen on. On the internet, peers need a public "
+        about(
+            "The multiaddress to listen on. On the internet, peers need a public "
             "address. Leave it empty for a standalone keeper."
         ),
     ] = ""
     bootstrap: Annotated[
-        tuple[str, ...],
-        msgspec.Meta(
-            description="Bootstrap peers. The keeper discovers the others, and stores them."
-        ),
+        tuple[str, ...], about("Bootstrap peers. The keeper discovers the others, and stores them.")
     ] = ()
     announce: Annotated[
         tuple[str, ...],
-        msgspec.Meta(
-            description="The addresses to advertise if they differ from listen, as behind a "
+        about(
+            "The addresses to advertise if they differ from listen, as behind a "
             'router or in a container, like "/ip4/203.0.113.7/tcp/4001" or "/dns4/NAME/tcp/4001".'
         ),
     ] = ()
@@ -144,14 +142,14 @@ class P2p(Section, frozen=True):
 class Http(Section, frozen=True):
     """The HTTP server for the dashboard, health checks, metrics and status."""
 
-    port: Annotated[int, msgspec.Meta(ge=1, le=65_535, description="TCP port.")]
-    host: Annotated[
-        str, msgspec.Meta(description="Keep this on loopback unless a reverse proxy protects it.")
-    ] = "127.0.0.1"
+    port: Annotated[int, about("TCP port.", ge=1, le=65_535)]
+    host: Annotated[str, about("Keep this on loopback unless a reverse proxy protects it.")] = (
+        "127.0.0.1"
+    )
     names: Annotated[
         tuple[str, ...],
-        msgspec.Meta(
-            description="Additional host names to accept, such as that of a reverse proxy. "
+        about(
+            "Additional host names to accept, such as that of a reverse proxy. "
             "IP addresses and localhost are always accepted."
         ),
     ] = ()
@@ -168,22 +166,20 @@ class ChainSection(Section, frozen=True):
             "two can outvote a faulty one.",
         ),
     ]
-    coin: Annotated[
-        str, msgspec.Meta(description="The market that prices the chain's native token.")
-    ] = "ETH-USD"
+    coin: Annotated[str, about("The market that prices the chain's native token.")] = "ETH-USD"
     send: Annotated[
         tuple[str, ...],
-        msgspec.Meta(
-            description="Private relays that receive transactions instead of rpc and keep them "
+        about(
+            "Private relays that receive transactions instead of rpc and keep them "
             "out of the public mempool until they are mined."
         ),
     ] = ()
     usd_per_million_calls: Annotated[
         int,
-        msgspec.Meta(
-            ge=0,
-            description="What the provider charges. The dashboard of a network member counts "
+        about(
+            "What the provider charges. The dashboard of a network member counts "
             "its calls at this price; 0 leaves them out.",
+            ge=0,
         ),
     ] = 0
 
@@ -199,34 +195,27 @@ class ChainSection(Section, frozen=True):
 class LightClientConfig(Section, frozen=True):
     """A light client that verifies finalized blocks instead of trusting RPC endpoints."""
 
-    beacon: Annotated[
-        str, msgspec.Meta(description="URL of a beacon node that serves light client data as SSZ.")
-    ]
+    beacon: Annotated[str, about("URL of a beacon node that serves light client data as SSZ.")]
     trusted_root: Annotated[
-        Root,
-        msgspec.Meta(description="Root of a recent finalized beacon block, from a trusted source."),
+        Root, about("Root of a recent finalized beacon block, from a trusted source.")
     ]
-    genesis_time: Annotated[int, msgspec.Meta(ge=0, description="Unix seconds of slot 0.")]
-    genesis_validators_root: Annotated[
-        Root, msgspec.Meta(description="Identifies the beacon chain.")
-    ]
+    genesis_time: Annotated[int, about("Unix seconds of slot 0.", ge=0)]
+    genesis_validators_root: Annotated[Root, about("Identifies the beacon chain.")]
     forks: Annotated[
         dict[int, Version],
         msgspec.Meta(
             min_length=1, description="Fork versions by first epoch, from the Electra fork on."
         ),
     ]
-    seconds_per_slot: Annotated[int, msgspec.Meta(ge=1, description="Seconds in a slot.")] = 12
-    slots_per_epoch: Annotated[int, msgspec.Meta(ge=1, description="Slots in an epoch.")] = 32
-    epochs_per_period: Annotated[
-        int, msgspec.Meta(ge=1, description="Epochs in a sync committee period.")
-    ] = 256
+    seconds_per_slot: Annotated[int, about("Seconds in a slot.", ge=1)] = 12
+    slots_per_epoch: Annotated[int, about("Slots in an epoch.", ge=1)] = 32
+    epochs_per_period: Annotated[int, about("Epochs in a sync committee period.", ge=1)] = 256
     gloas_epoch: Annotated[
         int,
-        msgspec.Meta(
-            ge=-1,
-            description="The first epoch of the Gloas fork; it must be a key of `forks`. "
+        about(
+            "The first epoch of the Gloas fork; it must be a key of `forks`. "
             "-1 means that the fork is not scheduled.",
+            ge=-1,
         ),
     ] = -1
 
@@ -240,21 +229,18 @@ class Notify(Section, frozen=True):
 
     urls: Annotated[
         tuple[str, ...],
-        msgspec.Meta(
-            description="Receivers as Apprise URLs, such as tgram://TOKEN/CHAT, mailto://… or "
+        about(
+            "Receivers as Apprise URLs, such as tgram://TOKEN/CHAT, mailto://… or "
             "json://HOST. They contain secrets, so keep this file private."
         ),
     ] = ()
     least: Annotated[
-        str,
-        msgspec.Meta(
-            description="Minimum severity to send: soon (warnings too) or act (urgent only)."
-        ),
+        str, about("Minimum severity to send: soon (warnings too) or act (urgent only).")
     ] = "soon"
     heartbeat: Annotated[
         str,
-        msgspec.Meta(
-            description="A URL that the keeper requests every minute while it is ready and can "
+        about(
+            "A URL that the keeper requests every minute while it is ready and can "
             "guard its accounts. Let a monitoring service alert you when the requests stop."
         ),
     ] = ""
@@ -271,15 +257,15 @@ class SignerSection(Section, frozen=True):
 
     url: Annotated[
         str,
-        msgspec.Meta(
-            description="The URL of web3signer in eth1 mode. It may contain a password or a "
+        about(
+            "The URL of web3signer in eth1 mode. It may contain a password or a "
             "header: https://HOST#Authorization=Bearer KEY."
         ),
     ] = ""
     accounts: Annotated[
         dict[str, Address],
-        msgspec.Meta(
-            description="The addresses that it signs for, by role: urgent (liquidations), "
+        about(
+            "The addresses that it signs for, by role: urgent (liquidations), "
             "settlement (the guard, orders, bridging) or housekeeping (unused), "
             'like { settlement = "0x…" }. In a network, urgent must be local: it '
             "signs votes too."
@@ -287,15 +273,15 @@ class SignerSection(Section, frozen=True):
     ] = msgspec.field(default_factory=dict)
     certificate: Annotated[
         str,
-        msgspec.Meta(
-            description="A PEM file with the keeper's client certificate and its key, by which "
+        about(
+            "A PEM file with the keeper's client certificate and its key, by which "
             "web3signer authenticates it. A relative path begins in the home."
         ),
     ] = ""
     authority: Annotated[
         str,
-        msgspec.Meta(
-            description="A PEM file with the signer's certificate, or that of its issuer, if the "
+        about(
+            "A PEM file with the signer's certificate, or that of its issuer, if the "
             "system does not trust it."
         ),
     ] = ""
@@ -318,18 +304,18 @@ class GuardSection(Section, frozen=True):
 
     serve_published: Annotated[
         bool,
-        msgspec.Meta(
-            description="Execute published orders for loans at the venues in this file, when "
+        about(
+            "Execute published orders for loans at the venues in this file, when "
             "their fee covers the gas. They never use the keeper's own tokens."
         ),
     ] = False
     max_published: Annotated[
         int,
-        msgspec.Meta(
+        about(
+            "The most published orders to serve on one chain; those that can repay the "
+            "most are chosen.",
             ge=1,
             le=200,
-            description="The most published orders to serve on one chain; those that can repay the "
-            "most are chosen.",
         ),
     ] = 50
 
@@ -339,18 +325,15 @@ class Quotes(Section, frozen=True):
 
     exchanges: Annotated[
         tuple[str, ...],
-        msgspec.Meta(
-            description="Three or four of coinbase, kraken, bitstamp and crypto.com. Their terms "
+        about(
+            "Three or four of coinbase, kraken, bitstamp and crypto.com. Their terms "
             "restrict commercial use, so name only those that you may use. Without any, this "
             "member votes for the feed's price."
         ),
     ] = ()
     urls: Annotated[
         dict[str, str],
-        msgspec.Meta(
-            description="WebSocket addresses that replace the exchanges' own, like "
-            '{ kraken = "wss://…" }.'
-        ),
+        about('WebSocket addresses that replace the exchanges\' own, like { kraken = "wss://…" }.'),
     ] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -370,10 +353,10 @@ class FillingLimits(Section, frozen=True):
 
     early_exposure_usd: Annotated[
         int,
-        msgspec.Meta(
+        about(
+            "Maximum value delivered for orders that are not final. A reorg can cost"
+            " all of it. With 0, the policy sees only final orders.",
             ge=0,
             le=10**9,
-            description="Maximum value delivered for orders that are not final. A reorg can cost"
-            " all of it. With 0, the policy sees only final orders.",
         ),
     ] = 0

@@ -76,10 +76,8 @@ def helper_address() -> bytes:
 def helper_code() -> bytes:
     """Return the runtime code. With no constructor, the creation code only copies it."""
     creation_code = artifact(NAME).bytecode  # PUSH2 size, PUSH2 start, PUSH2 0, CODECOPY, …
-    size, start = (
-        int.from_bytes(creation_code[1:3], "big"),
-        int.from_bytes(creation_code[4:6], "big"),
-    )
+    size = int.from_bytes(creation_code[1:3], "big")
+    start = int.from_bytes(creation_code[4:6], "big")
     return creation_code[start : start + size]
 
 

@@ -108,7 +108,6 @@ class MarginAccount:
     """Holdings that are liquidated together.
 
     Args:
-        venue: the venue's name.
         name: which of the owner's accounts it is there, such as "cross" or an isolated symbol.
         holdings: its positions.
         equity: its value at the mark prices.

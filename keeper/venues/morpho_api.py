@@ -51,7 +51,7 @@ async def list_markets(url: str, chain: int, *, with_debt: bool = False) -> list
     Raises:
         RemoteFault: the API gives no complete list.
     """
-    where = f"chainId_in: [{chain}]" + ', borrowAssets_gte: "1"' * with_debt
+    where = f"chainId_in: [{chain}]" + (', borrowAssets_gte: "1"' if with_debt else "")
     ids = await _list(
         url, "markets", where, "marketId", lambda one: read_bytes(one["marketId"], 32)
     )

@@ -38,8 +38,8 @@ class CommonSettings(Section, frozen=True):
     ] = 2.0
     events_s: Annotated[
         float | None,
-        msgspec.Meta(
-            description="Seconds between two reads of the borrowers' events, from 0.1 to 3600. By "
+        about(
+            "Seconds between two reads of the borrowers' events, from 0.1 to 3600. By "
             "default 12, or six times `poll_s` if that is longer."
         ),
     ] = None

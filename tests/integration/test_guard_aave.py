@@ -14,8 +14,8 @@ from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import ContractHarness
 from keeper.guard.loans.funding import approvals
-from keeper.guard.loans.simulation import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
+from keeper.guard.sources.keeper_funds import simulate_in_order
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import permit_call
 from keeper.venues.aave_v3.calls import AaveDeployment
@@ -195,11 +195,9 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         assert shares == pytest.approx(rescue.amount, rel=0.001)
         nursery.start_soon(mine, other)
         (delivery_call,) = await until(book, 1)
-        assert (delivery_call.method, delivery_call.state, delivery_call.repays_on_arrival) == (
-            RescueMethod.TRANSFER,
-            RescueState.DONE,
-            True,
-        )
+        assert delivery_call.method == RescueMethod.TRANSFER
+        assert delivery_call.state == RescueState.DONE
+        assert delivery_call.repays_on_arrival is True
         assert 1.59 < await env.aave.health(owner) / ETHER < 1.61
         assert await env.usdc.call("balanceOf", handler.address) == 0
         assert len(book.rescues()) == 1, "one danger, one rescue"

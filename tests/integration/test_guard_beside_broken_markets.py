@@ -8,14 +8,12 @@ import trio
 from keeper.devnet.cluster import KeeperProcess
 from keeper.venues.deployments import section_of
 from tests.integration.test_venue_morpho import BROKEN_ORACLES, another_market
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.new_user import PASSWORD, PLACE, newcomer
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 INVALID, ENDLESS_LOOP = "0xfe", "0x5b5f56"
 
 

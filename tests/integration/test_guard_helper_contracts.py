@@ -19,12 +19,10 @@ from keeper.standalone.node import StandaloneNode
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.loans import repay_helper
 from tests.integration.test_guard_cli import OWNER, create_home, keeper
-from tests.support.anvil import anvil_binary
 from tests.support.protocols.lending import ETHER, USD, Lending, lending
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 PROXY, HELPER = "0x" + CREATE2_DEPLOYER.hex(), "0x" + repay_helper.helper_address().hex()
 
 

@@ -12,13 +12,11 @@ from keeper.venues.loans.market import read_position
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.swaps import uniswap_v3
-from tests.support.anvil import anvil_binary
 from tests.support.guard.chains import KEEPER, closed, guard_of, mine, until
 from tests.support.protocols.lending import CACHE, ETHER, USD, lending
 from tests.support.protocols.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 PART, WHOLE = 1_600_000, 10**18
 """Target health factors; the second can be reached only without debt."""
 

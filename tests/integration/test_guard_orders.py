@@ -15,8 +15,9 @@ import trio
 from vyper import compile_code
 
 from keeper.bridges.across.lane import Across, AcrossDeployment
-from keeper.bridges.port import LaneTiming
+from keeper.bridges.port import BridgeCall, LaneTiming
 from keeper.chain.evm.client import EvmChain
+from keeper.common.abi import calldata
 from keeper.common.condition import State
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.schedule import Schedule
@@ -210,7 +211,9 @@ async def test_every_kind_of_funds_restores_the_target_once(anvil_binary):
 
         wrapped = await deploy_across(it.harness, "WETH9")
         await env.aave.list_reserve(wrapped, env.feed, (8000, 8300, 10500))
-        await it.send(calls.wrap_call(it.chain, wrapped.raw, ETHER // 10), it.owner)
+        await it.send(
+            BridgeCall(it.chain, wrapped.raw, calldata("deposit()"), ETHER // 10), it.owner
+        )
         await wrapped.tx("approve", env.aave.pool.address, MAX_UINT, sender=it.owner)
         await env.aave.pool.tx("supply", wrapped.address, ETHER // 10, it.owner, 0, sender=it.owner)
         native = it.order(
@@ -374,10 +377,8 @@ async def test_sales_are_bound_to_their_quote_at_aave_and_morpho(anvil_binary):
         stop, aave_sale = await it.approved(stop), await it.approved(aave_sale)
         morpho_sale = sign(morpho_sale, it.harness.anvil.key(OWNER))
         waiting = await it.status(stop, **at_morpho)
-        assert (waiting.decision.actions, waiting.protection.state) == (
-            (),
-            ProtectionState.PROTECTED,
-        )
+        assert waiting.decision.actions == ()
+        assert waiting.protection.state == ProtectionState.PROTECTED
         await env.fall(FALLEN)
         await morpho.price(ETHER, FALLEN * USD)
         for signed, options in ((aave_sale, {}), (morpho_sale, at_morpho)):
@@ -421,11 +422,9 @@ async def test_a_sale_borrows_from_morpho_when_the_pool_has_no_cash(anvil_binary
 async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
     async with loaned(anvil_binary) as it, chain_of(anvil_binary, 31502) as other:
         env, there = it.env, ContractHarness(other)
-        token, origin, target = (
-            await there.token("USDC", 6),
-            await spoke(there),
-            await spoke(it.harness),
-        )
+        token = await there.token("USDC", 6)
+        origin = await spoke(there)
+        target = await spoke(it.harness)
         await deploy_protect(there)
         await token.tx("mint", it.owner, 5_000 * USD)
         await env.usdc.tx("transfer", it.harness.deployer, 12_000 * USD, sender=it.owner)
@@ -446,11 +445,9 @@ async def test_two_keepers_bridge_once_to_the_owner_over_across(anvil_binary):
         orders.append(await it.approved(it.order(Funds(Source.TOKEN, env.usdc.raw)), 3_000 * USD))
         await env.fall(FALLEN)
         async with it.guard(*orders, **options) as first, it.guard(*orders, **options) as second:
-            winner, loser, stale = (
-                await prepared(first),
-                await prepared(second),
-                second.statuses()[0],
-            )
+            winner = await prepared(first)
+            loser = await prepared(second)
+            stale = second.statuses()[0]
             local, bridged = stale.planned.sources[-2:]
             assert local.repays == bridged.repays == env.usdc.raw
             assert set(local.shared_limits) < set(bridged.shared_limits)
@@ -634,10 +631,8 @@ async def test_a_published_stop_loss_closes_only_its_own_loan(anvil_binary, tmp_
 async def test_published_orders_are_served_by_real_debt_and_only_for_a_fee(anvil_binary, tmp_path):
     async with loaned(anvil_binary) as it:
         env, accounts, aave = it.env, it.harness.accounts, it.env.aave
-        funds, generous = (
-            Funds(Source.TOKEN, env.usdc.raw),
-            OrderLimits(10**30, 10**30, 10**9, 10**5),
-        )
+        funds = Funds(Source.TOKEN, env.usdc.raw)
+        generous = OrderLimits(10**30, 10**30, 10**9, 10**5)
         await aave.borrow(accounts[2], env.weth, 20 * ETHER, env.usdc, 24_000 * USD)
         await aave.borrow(accounts[3], env.weth, ETHER // 50, env.usdc, 24 * USD)
         for index, borrower, limits in (

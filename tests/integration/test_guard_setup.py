@@ -343,10 +343,8 @@ async def test_a_safe_with_two_owners_confirms_later(anvil_binary, tmp_path, mon
         assert "is a contract wallet on Base and does not exist on Arbitrum" in refusal
 
         # It signs nothing, and answers a transaction with a hash that no chain will know.
-        wallet, token = (
-            BrowserWallet(safe, [BASE], lambda _: b""),
-            trio.lowlevel.current_trio_token(),
-        )
+        wallet = BrowserWallet(safe, [BASE], lambda _: b"")
+        token = trio.lowlevel.current_trio_token()
 
         def visit(url):
             with chromium(tmp_path) as browser:

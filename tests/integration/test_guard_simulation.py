@@ -13,11 +13,11 @@ from keeper.common.schedule import URGENT, Backoff, Schedule
 from keeper.common.storage.store import Store
 from keeper.common.timing.clock import CLOCK
 from keeper.guard.loans.liquidity import CHANGED_S
-from keeper.guard.loans.simulation import simulate_in_order
 from keeper.guard.orders.funding.vault_gas import vault_gas
 from keeper.guard.orders.model import ANY_HEALTH, PRICE_SCALE, Funds, OrderAction, Source
 from keeper.guard.rescue import RescueState
 from keeper.guard.sale_cover import default_slippage_ppm
+from keeper.guard.sources.keeper_funds import simulate_in_order
 from keeper.guard.store import GuardStore
 from keeper.transactions.lifecycle import OUT_OF_GAS
 from tests.integration.test_guard_orders import (

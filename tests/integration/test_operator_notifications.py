@@ -56,10 +56,8 @@ async def test_a_fault_and_its_recovery_each_send_one_message(
         "Chain 31501: no new block for 12 s.",
         "Check its endpoints: keeper doctor",
     ]
-    assert (second["title"], second["type"]) == (
-        "Keeper 0x6464…6464, live mode: The chain is read again",
-        "success",
-    )
+    assert second["title"] == "Keeper 0x6464…6464, live mode: The chain is read again"
+    assert second["type"] == "success"
 
 
 def test_the_test_notification_names_its_receivers(tmp_path: Path, receiver: Receiver) -> None:

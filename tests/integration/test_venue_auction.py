@@ -22,14 +22,12 @@ from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.venue import ASSUMED_GAS, AaveVenue
 from policies.api import Act, plan_of
 from policies.liquidation import Liquidation, LiquidationConfig
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.mev_share import MevShare, mev_share, update
 from tests.support.liquidator.venue_runner import CHAIN, Keeper, keeper_at
 from tests.support.protocols.lending import E8, ETHER, USD
 from tests.support.protocols.price_oracles import feed_proxy, svr_feed
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 BIDDER = 7
 NEW = 1_890
 

@@ -10,9 +10,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import ContractHarness
 from keeper.venues.contract_checks import contract_warnings
-from tests.support.anvil import anvil_binary
 
-__all__ = ["anvil_binary"]
 ROUTER, QUOTER, EMPTY = ("0x" + digits * 20 for digits in ("11", "22", "33"))
 
 

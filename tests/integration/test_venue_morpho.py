@@ -8,14 +8,12 @@ from keeper.devnet.contract_harness import MAX_UINT
 from keeper.transactions.request import Mode
 from keeper.venues.morpho_blue.venue import ASSUMED_GAS
 from policies.records.format import ReceiptEntry
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.venue_runner import CHAIN, keeper_at
 from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 BROKEN_ORACLES = {
     "0xfe": "fails",  # INVALID
     "0x5b5f56": "fails",  # an endless loop

@@ -18,13 +18,11 @@ from keeper.liquidator.scoreboard import BACKRUN, BETWEEN_POLLS
 from keeper.liquidator.scores import ScoreboardStore
 from keeper.transactions.request import Mode
 from policies.liquidation import Liquidation
-from tests.support.anvil import anvil_binary
 from tests.support.liquidator.private_relay import PrivateRelay
 from tests.support.liquidator.venue_runner import CHAIN, ME, keeper_at
 from tests.support.protocols.lending import ETHER, USD
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 
 
 async def borrowers(keeper, *debts):

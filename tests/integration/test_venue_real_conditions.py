@@ -86,10 +86,8 @@ async def test_a_paused_collateral_and_an_unsellable_debt_do_not_block_other_ass
     async with keeper_at(anvil_binary) as keeper:
         market, rpc = keeper.made, keeper.made.harness.anvil.rpc
         both, only_paused, two_debts = market.harness.accounts[1:4]
-        paused, unsold = (
-            await collateral(market, "rsETH", 10_750),
-            await market.harness.token("GHO", 18),
-        )
+        paused = await collateral(market, "rsETH", 10_750)
+        unsold = await market.harness.token("GHO", 18)
         await market.dex.add_pool((paused, market.weth), (5_000 * ETHER,) * 2, ticks=1_000)
         await market.aave.list_reserve(unsold, await market.harness.feed(E8), (0, 0, 0))
         await market.aave.lend(unsold, 10**6 * ETHER)

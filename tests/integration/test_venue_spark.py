@@ -22,7 +22,7 @@ from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.venues.deployments import known_deployments
-from tests.support.anvil import anvil_binary, chain_of
+from tests.support.anvil import chain_of
 from tests.support.guard.chains import (
     KEEPER,
     closed,
@@ -46,7 +46,6 @@ from tests.support.policies.contracts import (
 from tests.support.protocols.lending import E8, ETHER, USD
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-__all__ = ["anvil_binary"]
 OWNER = 2
 
 

@@ -315,7 +315,7 @@ async def _final_reports(
     guard: GuardContext, accounts: Sequence[GuardedAccount], earlier: Sequence[report.Rows]
 ) -> tuple[list[report.Rows], list[str]]:
     try:
-        return await report.explain_set_up(guard, accounts)
+        return await report.explain_accounts(guard, accounts)
     except LocalError as error:  # repeating the command could replace the new orders
         text = f"warning: the orders are stored, but their state is not known: {error.what}"
         console(err=True).print(printable(text), markup=False)

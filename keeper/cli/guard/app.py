@@ -49,11 +49,8 @@ def _print_list(rows: Sequence[Mapping[str, Any]], title: str, empty: str, as_js
     if as_json:
         print_json(rows)
     elif rows:
-        print_table(
-            [_HEADINGS.get(key, key) for key in rows[0]],
-            [tuple(row.values()) for row in rows],
-            title,
-        )
+        headings = [_HEADINGS.get(key, key) for key in rows[0]]
+        print_table(headings, [tuple(row.values()) for row in rows], title)
     else:
         console().print(empty)
 
@@ -101,7 +98,7 @@ async def explain(
 ) -> None:
     """Show an account's protection, its funding sources, and the plan for lower prices."""
     guard = GuardContext(home, session_of)
-    reports = await report.explain_accounts(guard, guard.accounts(address, venue))
+    reports, _ = await report.explain_accounts(guard, guard.accounts(address, venue))
     report.print_reports(reports, as_json=as_json)
 
 

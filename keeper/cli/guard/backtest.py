@@ -1,12 +1,13 @@
 """`keeper guard backtest`: simulate the guard on historical prices.
 
 The trigger is higher for funds that take longer to arrive, and never below the owner's floor. A
-pair is two perpetual positions (legs) that hedge each other. A record's notes are the corrections
-and warnings about that data.
+pair is two perpetual positions (legs) that hedge each other. Its twin is the same pair without the
+guard, and it is reduced if the guard closed part of its positions. A record's notes are the
+corrections and warnings about that data.
 """
 
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,9 +15,9 @@ import numpy as np
 import typer
 from rich.progress import Progress
 
+from keeper.cli.common.amounts import parse_percent
 from keeper.cli.common.options import PERCENT, duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
-from keeper.cli.guard import pair_backtest
 from keeper.cli.guard.options import DailyLimit, Floor, Target
 from keeper.cli.policy.backtest import ScenarioOption, source_of
 from keeper.cli.policy.options import (
@@ -42,7 +43,8 @@ from keeper.guard.loans.backtest import (
     random_loan,
     replay,
 )
-from keeper.guard.margin.backtest import TICK_S, replay_pairs
+from keeper.guard.margin.backtest import TICK_S, PairOutcome, replay_pairs, summary
+from keeper.guard.margin.model_pair import PairTerms
 from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.setup.options import (
     DEFAULT_DAILY_LIMIT,
@@ -139,9 +141,9 @@ def backtest(
             f"a backtest of {'pairs' if pair else 'loans'} does not use {', '.join(unused)}",
             remedy="a pair is described by --leverage and --reserve" if pair else "add --pair",
         )
+    read_options = read_options_of(market, decimal, dates, skip_bad, columns)
     if pair:
-        read_options = read_options_of(market, decimal, dates, skip_bad, columns)
-        terms = pair_backtest.terms_of(leverage, reserve)
+        terms = PairTerms(leverage, float(parse_percent(reserve, "--reserve", 0, 100)))
         # `Opening` defines the record of these prices: its number of accounts and its time step.
         opening = Opening(accounts=1, step_s=TICK_S)
         with (
@@ -152,7 +154,7 @@ def backtest(
             notes = notes_in(record_file)
         if seed != DEFAULT_SEED:
             notes = (*notes, "--seed has no effect: a backtest of pairs draws nothing at random.")
-        pair_backtest.show(outcomes, Path(source).name, notes, as_json=as_json)
+        _print_pairs(outcomes, Path(source).name, notes, as_json=as_json)
         return
     settings = settings_of(floor, target, daily_limit)
     lowest = highest_trigger(settings, block_time) + MARGIN_PPM
@@ -163,10 +165,7 @@ def backtest(
             where="--health",
             remedy="choose a lower floor, or a health factor above it",
         )
-    read_options, rng = (
-        read_options_of(market, decimal, dates, skip_bad, columns),
-        random.Random(seed),
-    )
+    rng = random.Random(seed)
     cases = [random_loan(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
     with user_errors(), _progress() as progress:
         task = progress.add_task("Reading the prices", total=None)
@@ -305,3 +304,33 @@ def _outcomes_json(outcomes: BacktestOutcomes) -> dict[str, Any]:
         },
         "worst_health_ppm": outcomes.worst_ppm if outcomes.lost < outcomes.positions else None,
     }
+
+
+def _print_pairs(
+    outcomes: Sequence[PairOutcome], title: str, notes: Sequence[str], *, as_json: bool
+) -> None:
+    """Print the guarded pairs beside their unguarded twins."""
+    totals = summary(outcomes)
+    if as_json:
+        print_json(totals | {"notes": list(notes)})
+        return
+    size_kept, cost = totals["size_kept"], totals["cost"]
+    twin_survived = totals["unguarded_liquidated"] < totals["pairs"]
+    liquidated = totals["guarded_liquidated"], totals["unguarded_liquidated"]
+    kept = "none" if size_kept is None else f"{size_kept:.0%}"
+    losses = f"{totals['guarded_loss']:.2%}", f"{totals['unguarded_loss']:.2%}"
+    rows = [
+        (f"liquidated, of {totals['pairs']}", *liquidated),
+        ("size kept by survivors", kept, "100%" if twin_survived else "none"),
+        ("survivors' cost, of one leg's value", "none" if cost is None else f"{cost:.2%}", "0"),
+        ("mean loss, of one leg's value", *losses),
+        ("reduced", totals["reduced"], 0),
+        ("reduced although the twin survived", totals["reduced_needlessly"], 0),
+    ]
+    print_table(("", "guarded", "unguarded, same capital"), rows, title)
+    console().print(
+        "Pairs of $100,000 open during the first fifth of the prices. A loss is penalties, fees,"
+        " slippage and the result of open delta. Funding is not included."
+    )
+    for note in notes:
+        console().print(note, markup=False)

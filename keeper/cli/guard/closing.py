@@ -52,10 +52,8 @@ def _closing_plan(
     accounts = {}
     for account in running.accounts:
         if any(leg.account == account.key for leg in group.legs):
-            planned, reading = (
-                read_status(running, account).planned,
-                running.hedging.reading(account.key),
-            )
+            planned = read_status(running, account).planned
+            reading = running.hedging.reading(account.key)
             assert planned is not None
             accounts[account.key] = replace(
                 planned, sources=(*reading.sources, *reading.reductions)
@@ -70,7 +68,8 @@ def _closing_plan(
             raise ConfigError(f"{group.leg_name(state.leg)} cannot be reduced: {REVERSED}")
     for state in legs:
         if state.obstacle:
-            remedy = "wait, or allow more with --max-cost" * (state.obstacle == state.off_price)
+            is_costly = state.obstacle == state.off_price
+            remedy = "wait, or allow more with --max-cost" if is_costly else ""
             raise ConfigError(
                 f"{group.leg_name(state.leg)} cannot be reduced: {state.obstacle}", remedy=remedy
             )
@@ -148,14 +147,12 @@ async def close(
             (row["leg"], f"{row['size']} ({approx_dollars(row['value_uusd'])})")
             for row in plan["legs"]
         ]
+        max_cost_text = approx_dollars(plan["max_cost_uusd"])
         rows += [
             ("slices", f"{plan['slices']} of {approx_dollars(plan['slice_uusd'])}"),
             ("open delta", f"at most {approx_dollars(plan['max_open_delta_uusd'])}"),
             ("cost", f"about {approx_dollars(plan['cost_uusd'])} in fees and slippage"),
-            (
-                "cost limit",
-                f"{approx_dollars(plan['max_cost_uusd'])}; it stops matched before that",
-            ),
+            ("cost limit", f"{max_cost_text}; it stops matched before that"),
             ("time", f"about {duration(plan['seconds'])}"),
         ]
         print_rows("Closing plan", rows)
@@ -171,9 +168,6 @@ async def close(
     if as_json:
         print_json(plan | {"started": starts})
     elif starts:
-        when = (
-            "is closing it"
-            if is_running(guard.settings.home)
-            else "closes it once `keeper run` starts"
-        )
+        is_closing = is_running(guard.settings.home)
+        when = "is closing it" if is_closing else "closes it once `keeper run` starts"
         console().print(f"the keeper {when}; `keeper guard pairs` shows the progress")

@@ -124,10 +124,8 @@ async def pair(
     a trade. Legs that share a leg with an existing group join that group, whose options are
     replaced.
     """
-    guard, limit = (
-        GuardContext(home, session_of),
-        parse_percent(reduce_at_most, "--reduce-at-most", 0, 100),
-    )
+    guard = GuardContext(home, session_of)
+    limit = parse_percent(reduce_at_most, "--reduce-at-most", 0, 100)
     if one_sided and always_wait:
         raise ConfigError("--one-sided contradicts --always-wait", remedy="leave one of them out")
     target, grace_s = parse_number(target_delta), _grace_s(grace)
@@ -137,14 +135,9 @@ async def pair(
             f"{target_delta!r} is not a number", where="--target-delta", remedy=remedy
         )
 
+    band_uusd = parse_millionths(band, "--band", "1", "1000000000") if band else 0
     terms = PairOptions(
-        parse_millionths(band, "--band", "1", "1000000000") if band else 0,
-        target,
-        micro(limit),
-        one_sided,
-        always_wait,
-        grace_s,
-        carry_alert,
+        band_uusd, target, micro(limit), one_sided, always_wait, grace_s, carry_alert
     )
     texts = first, second, *(more or ())
     draft = await draft_pair(guard, texts, terms)
@@ -188,11 +181,8 @@ async def _print_groups(home: Path, as_json: bool) -> None:
             )
             for row in rows
         ]  # fmt: skip
-        print_table(
-            ("id", "legs", "declared", "last matched", "band", "may close", "state"),
-            cells,
-            "Groups",
-        )
+        headings = "id", "legs", "declared", "last matched", "band", "may close", "state"
+        print_table(headings, cells, "Groups")
 
 
 def unpair(name: GroupName, home: Home = Path()) -> None:

@@ -16,13 +16,12 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.quotes import amount_text
 from keeper.cli.common.amounts import parse_percent, parse_units
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import print_progress, whole_session_of
+from keeper.cli.common.onchain import print_progress, send, whole_session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
 from keeper.cli.common.output import Home, console, print_json
 from keeper.cli.guard.owner_wallet import hex_option, keeper_verdict
-from keeper.cli.guard.unwind_helper import deploy_unwind_helper
 from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, as_config_error
 from keeper.common.formatting import ratio
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
@@ -41,16 +40,24 @@ from keeper.guard.unwind.order import (
     UNLIMITED,
     SignedOrder,
     UnwindOrder,
+    helper_data,
+    helper_of,
 )
 from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.signing import SigningInputs, read_signing_inputs
+from keeper.settings import keys
+from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of, sender_for
 from keeper.transactions.signing.addresses import account_addresses
 from keeper.venues.aave_v3.section import AaveSpec
+from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.loans.position import Position
 from keeper.venues.settings import venues_of
 
 DEFAULT_VALID_DAYS, HEDGE_SLIPPAGE_BPS = 30, 100
+_ROLES = SenderRole.URGENT, SenderRole.SETTLEMENT
+"""The operator account and the guard account."""
 
 
 @asynchronous
@@ -127,7 +134,9 @@ async def order(
             remedy="leave out --below and --above, or --hedge",
         )
     guard = GuardContext(home, whole_session_of)
-    account, previous = _account(guard, address, venue)
+    account = guard.account(address, venue)
+    with guard.open_database() as store:
+        previous = store.order(account)
     guard.validate_sends_orders([account])
     pool, position = guard.pool(account.venue), await guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
@@ -171,12 +180,9 @@ async def order(
         write_draft(draft, unwind_order)
         _print_unsigned(unwind_order, inputs)
         return
-    try:
+    remedy = "sign the printed data again"
+    with as_config_error(ValueError, where="--signature, --permit", remedy=remedy):
         signed = inputs.signed(unwind_order, *signatures)
-    except ValueError as error:
-        raise ConfigError(
-            str(error), where="--signature, --permit", remedy="sign the printed data again"
-        ) from error
     specs = {spec.name: spec.parsed for spec in venues_of(guard.settings.venues, guard.where)}
     spec = specs[account.venue]
     dex, routes = (spec.dex, spec.routes) if isinstance(spec, AaveSpec) else (None, None)
@@ -216,22 +222,13 @@ def _check_levels(terms: UnwindOrder, level_ppm: int) -> None:
 def _report_replaced(previous: SignedOrder, signed: SignedOrder, chain: ChainId) -> None:
     """Say that a replaced order is still valid, and how its owner can end it."""
     call, shared = unwind_cancel_call(chain, previous), previous.helper == signed.helper
-    first_use = " or the new one is first used" * shared
+    first_use = " or the new one is first used" if shared else ""
+    again = " and then signs the new one again, because that cancels both" if shared else ""
     console().print(
         f"the replaced order stays valid until {expiry_text(previous.order.until)}{first_use}."
         f" To cancel it now, the owner sends 0x{call.data.hex()} to {to_checksum_address(call.to)}"
-        + " and then signs the new one again, because that cancels both"
-        * shared
+        f"{again}"
     )
-
-
-def _account(
-    guard: GuardContext, address: str, venue: str
-) -> tuple[GuardedAccount, SignedOrder | None]:
-    """Return a guarded account and its current order."""
-    account = guard.account(address, venue)
-    with guard.open_database() as store:
-        return account, store.order(account)
 
 
 async def _on_chain(
@@ -240,14 +237,11 @@ async def _on_chain(
     work: Any,
     has_gap: Callable[[Any], object] = lambda _: False,
 ) -> Any:
-    try:
+    remedy = "`keeper guard explain` shows the position"
+    with as_config_error(ValueError, where=guard.where, remedy=remedy):
         return await guard.session.step(
             partial(work, guard.session.chain(chain)), has_gap, chain=chain
         )
-    except ValueError as error:
-        raise ConfigError(
-            str(error), where=guard.where, remedy="`keeper guard explain` shows the position"
-        ) from error
 
 
 def _approval(inputs: SigningInputs) -> dict[str, str]:
@@ -299,3 +293,15 @@ def _accept(
         f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
         f" to {to_checksum_address(inputs.helper)}"
     )
+
+
+async def deploy_unwind_helper(guard: GuardContext, chain: ChainId, pool: bytes) -> None:
+    """Deploy the `UnwindV2` that an order needs, from the account that holds more gas."""
+    own_keys = keys.load_from_config(guard.settings)
+    accounts = [account_of(own_keys, role) for role in _ROLES]
+    operator, guards = await guard.session.read(chain, lambda client: client.balances(accounts))
+    payer = sender_for(own_keys, _ROLES[guards > operator])
+    address = to_checksum_address(helper_of(pool))
+    print_progress(f"deploying the contract UnwindV2 at {address}; all keepers share it")
+    guard.session.sender(chain, payer).waits_for_fees = False  # a crash needs the order most
+    await send(guard.settings, chain, payer, [BatchCall(CREATE2_DEPLOYER, helper_data(pool))])

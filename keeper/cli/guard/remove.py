@@ -106,20 +106,15 @@ async def remove(
         is_excluded = exclude(store, owner, account.venue)
         forget_draft(draft_file(guard, signer), [account.venue])
         drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
-    place = f" at {account.venue}, where a loan raises no alert" * is_excluded
+    place = f" at {account.venue}, where a loan raises no alert" if is_excluded else ""
     console().print(f"{to_checksum_address(owner)} is no longer under guard{place}", markup=False)
     for warning in bridge_warnings(guard.settings, account.key):
         console(err=True).print(warning, markup=False)
     if not asks_borrower and (orders or unwind):
-        transactions = [
-            (
-                who,
-                calls.cancel_call(
-                    *(o for o in orders if (o.terms.owner, o.terms.chain) == (who, at))
-                ),
-            )
-            for who, at in dict.fromkeys((one.terms.owner, one.terms.chain) for one in orders)
-        ]
+        transactions = []
+        for who, at in dict.fromkeys((one.terms.owner, one.terms.chain) for one in orders):
+            own = (one for one in orders if (one.terms.owner, one.terms.chain) == (who, at))
+            transactions.append((who, calls.cancel_call(*own)))
         until = [order.terms.until for order in orders]
         if unwind:
             row = guard.settings.venues.get(account.venue, {})
@@ -165,14 +160,8 @@ async def _cancel_again(
     used = sorted(set(map(sent_on, requests)))
     is_contract = partial(is_contract_wallet, owner=owner)
     are_contracts = [await guard.session.read(chain, is_contract) for chain in used]
-    page = WalletPage(
-        "Cancel your orders",
-        "This keeper no longer uses them, but they are valid.",
-        [],
-        requests,
-        address,
-        queued=any(are_contracts),
-    )
+    intro = "This keeper no longer uses them, but they are valid."
+    page = WalletPage("Cancel your orders", intro, [], requests, address, queued=any(are_contracts))
     is_done = await wallet.fulfil(page, guard.session)
     if unchecked:
         raise UnreachableError(unchecked, remedy="repeat the command")
@@ -183,14 +172,8 @@ async def _cancel_again(
 
 
 def _offer_cancellation(transactions: Sequence[tuple[bytes, BridgeCall]], until: int) -> None:
-    print_rows(
-        f"Its orders stay valid until {date_text(until)}. To cancel them, send",
-        [
-            (
-                f"on {chain_name(call.chain)}",
-                f"0x{call.data.hex()} to {to_checksum_address(call.to)}"
-                f" from {to_checksum_address(sender)}",
-            )
-            for sender, call in transactions
-        ],
-    )
+    rows = []
+    for sender, call in transactions:
+        route = f"to {to_checksum_address(call.to)} from {to_checksum_address(sender)}"
+        rows.append((f"on {chain_name(call.chain)}", f"0x{call.data.hex()} {route}"))
+    print_rows(f"Its orders stay valid until {date_text(until)}. To cancel them, send", rows)

@@ -65,18 +65,13 @@ def print_reports(reports: Sequence[Rows], *, as_json: bool) -> None:
         print_rows("Under guard", [(_LABELS.get(name, name), text) for name, text in rows])
 
 
-async def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAccount]) -> list[Rows]:
-    """Read stored accounts, and return their reports."""
-    return (await explain_set_up(context, accounts))[0]
-
-
 def _waits_for_lower_fees(status: AccountStatus) -> bool:
     """Return whether the guard has gas, but too little. A script would repeat a failed set-up."""
     short = [need for need in status.gas if need.is_short]
     return bool(short) and all(need.balance for need in short)
 
 
-async def explain_set_up(
+async def explain_accounts(
     context: GuardContext, accounts: Sequence[GuardedAccount]
 ) -> tuple[list[Rows], list[str]]:
     """Return the accounts' reports, and why a running guard could not act for some of them."""
@@ -133,10 +128,7 @@ def explanation(
         ("restores", ratio(decision.target_ppm)),
         ("one rescue", rescue_size_text(planned, decision)),
         ("holds for", time_to_liquidation_text(state.rule, state.health_ppm)),
-        (
-            "daily limit",
-            f"{approx_dollars(planned.budget.left)} of {approx_dollars(limit)} left",
-        ),
+        ("daily limit", f"{approx_dollars(planned.budget.left)} of {approx_dollars(limit)} left"),
         ("now", decision.why),
     ]
     # A margin account is on a derivatives exchange. Its distance is the price move that liquidates
@@ -172,16 +164,10 @@ def explanation(
         rows.append((name, meaning + sudden + choice.why))
     rows.append(("funds at", guard.venues.funding_address))
     rows += [("means", _source_text(guard, source)) for source in planned.sources]
-    rows += [
-        (
-            "order",
-            f"{order.name}: {approx_dollars(order.limit_left)} is left of today's limit, until"
-            f" {date_text(order.until)} ({order.condition})"
-            + f"; {order.unusable}"
-            * bool(order.unusable),
-        )
-        for order in status.orders
-    ]
+    for order in status.orders:
+        left = f"{approx_dollars(order.limit_left)} is left of today's limit"
+        text = f"{order.name}: {left}, until {date_text(order.until)} ({order.condition})"
+        rows.append(("order", f"{text}; {order.unusable}" if order.unusable else text))
     steps = _todo_steps(guard, status, running=running)
     steps += [f"{step.text} {step.command}".rstrip() for step in setup]
     return rows + [("to do", step) for step in steps]

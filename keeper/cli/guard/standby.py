@@ -227,5 +227,5 @@ def _print_release(release: Release, as_json: bool) -> None:
                 "returned": release.returned,
             }
         )
-        return
-    print_rows("Standby order", standby_text.release_rows(release))
+    else:
+        print_rows("Standby order", standby_text.release_rows(release))

@@ -27,15 +27,11 @@ def _loan_rows(terms: StandbyTerms, asset: Token, loan: LoanReading | None, budg
     place = f"{to_checksum_address(terms.borrower)} on {chain_name(terms.loan_chain)}"
     if loan is None or not loan.whole_debt:
         return [("loan", f"{place}: {'unknown' if loan is None else 'no debt'}")]
-    falls = (percent(loan.covered_fall_ppm(amount)) for amount in (budget, 0))
+    covered, alone = (percent(loan.covered_fall_ppm(amount)) for amount in (budget, 0))
+    fall = f"a gradual price fall of {covered}, if every rescue is made; without the order, {alone}"
     return [
         ("loan", f"{place} owes {_amount(loan.debt, asset)}, health {ratio(loan.health_ppm)}"),
-        (
-            "covered",
-            "a gradual price fall of {}, if every rescue is made; without the order, {}".format(
-                *falls
-            ),
-        ),
+        ("covered", fall),
     ]
 
 

@@ -34,7 +34,7 @@ from keeper.cli.venue.borrowers import export_borrowers, import_borrowers, on_ch
 from keeper.cli.venue.deploy_helper import deploy_helper
 from keeper.cli.venue.report import report
 from keeper.cli.venue.speed import Forecast, measure_forecast
-from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.common.errors import ConfigError, RemoteFault, UnreachableError, as_config_error
 from keeper.liquidator.reaction import SpeedChoice
 from keeper.liquidator.scan_estimate import ScanEstimate, estimate_scan
 from keeper.liquidator.services import KIND
@@ -317,12 +317,9 @@ def new(
     as_json: JsonFlag = False,
 ) -> None:
     """Write a package that adds a kind of venue, with a test that it passes."""
-    try:
+    remedy = "choose another name or --folder"
+    with as_config_error(ValueError, OSError, where=str(folder / name), remedy=remedy):
         files = scaffold.write(folder, name)
-    except (ValueError, OSError) as error:
-        raise ConfigError(
-            str(error), where=str(folder / name), remedy="choose another name or --folder"
-        ) from error
     if as_json:
         print_json({"files": [str(file) for file in files]})
         return

@@ -15,7 +15,7 @@ from keeper.cli.common.keeper_api import start_remedy
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
-from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.common.errors import ConfigError, RemoteFault, UnreachableError, as_config_error
 from keeper.common.storage.files import read_file
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
@@ -125,14 +125,11 @@ async def import_borrowers(
     settings = config.load(home.resolve())
     spec = spec_of(settings, venue)
     contract = _contract(spec)
-    try:
+    remedy = "docs/how-to/add-a-venue.md shows the format"
+    with as_config_error(ValueError, OSError, where=str(file), remedy=remedy):
         text = table_text(read_file(file, borrower_file.MAX_BYTES))
         # A key is a borrower's address, which at Morpho follows a market's id or a contract.
         keys, origin = borrower_file.parse(text, with_markets=isinstance(spec.parsed, MorphoSpec))
-    except (ValueError, OSError) as error:
-        raise ConfigError(
-            str(error), where=str(file), remedy="docs/how-to/add-a-venue.md shows the format"
-        ) from error
     if origin is not None and (origin.chain, origin.contract) != (spec.chain, contract):
         raise ConfigError(
             f"the list is of contract 0x{origin.contract.hex()} on chain {origin.chain},"
@@ -141,12 +138,10 @@ async def import_borrowers(
         )
     with closing(Store(settings.store_file)) as store:
         store.hold_write_lock()
-        try:
+        with as_config_error(ValueError, where=f"[venues.{spec.name}]"):
             counts = await on_chain(
                 settings, spec.chain, lambda chain: _check(chain, spec, store, keys, complete_to)
             )
-        except ValueError as error:
-            raise ConfigError(str(error), where=f"[venues.{spec.name}]") from error
     _print_counts(f"Imported {file}", counts, as_json)
     if origin is not None and complete_to is None and not as_json:
         console().print(f"If you trust the list, --complete-to {origin.scanned} skips the scan.")
@@ -158,10 +153,8 @@ async def _check(
     """Read each position, and store those with debt. One without debt is found when it borrows."""
     venue = await open_venue(spec, chain, keeper=bytes(20))
     assert isinstance(venue, IndexedVenue), "Aave and Morpho venues index their positions"
-    borrowers, positions = (
-        BorrowerSet(store, spec.name, spec.first_block),
-        PositionStore(store, spec.name),
-    )
+    borrowers = BorrowerSet(store, spec.name, spec.first_block)
+    positions = PositionStore(store, spec.name)
     # The book holds the venue's positions in memory, and its `changes` are those to be saved.
     head, book = await chain.head(), venue.book
     if complete_to is not None and complete_to > head.ref.number:
@@ -179,10 +172,8 @@ async def _check(
         book.changes = {key: book.changes[key] for key in tracked}
         borrowers.add(tracked, None)
         positions.save(book)
-        with_debt, invalid = (
-            with_debt + sum(bool(book.packed(k)) for k in tracked),
-            invalid + len(unknown),
-        )
+        with_debt += sum(bool(book.packed(key)) for key in tracked)
+        invalid += len(unknown)
         if len(keys) > POSITIONS_PER_BATCH:
             console(err=True).print(f"checked {first + len(batch):,} of {len(keys):,}", end="\r")
     if complete_to is not None and not with_debt:

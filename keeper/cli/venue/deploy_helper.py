@@ -1,11 +1,8 @@
 """`keeper venue deploy-helper`: create the contract that liquidates and sells at once."""
 
-from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send
 from keeper.cli.common.options import chain_option
@@ -18,13 +15,13 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import sender_for
 from keeper.venues import close_contract
+from keeper.venues.loans.search import code_at
 
 
 @asynchronous
 async def deploy_helper(
     chain: Annotated[
-        int,
-        chain_option("The chain's name or id. One deployment serves every keeper."),
+        int, chain_option("The chain's name or id. One deployment serves every keeper.")
     ],
     home: Home = Path(),
     as_json: JsonFlag = False,
@@ -39,10 +36,13 @@ async def deploy_helper(
             remedy=f"one of {', '.join(map(str, settings.endpoints))}",
         )
     address = "0x" + close_contract.helper_address().hex()
-    state = await on_chain(settings, target_chain, _helper_state)
+
+    async def has_code(contract: bytes) -> bool:
+        return bool(await on_chain(settings, target_chain, lambda on: code_at(on, contract)))
+
     sent: list[str] = []
-    if not state["helper"]:
-        if not state["deployer"]:
+    if not await has_code(close_contract.helper_address()):
+        if not await has_code(close_contract.CREATE2_DEPLOYER):
             raise ConfigError(
                 f"chain {chain} lacks the deterministic deployment proxy",
                 where="0x" + close_contract.CREATE2_DEPLOYER.hex(),
@@ -60,15 +60,3 @@ async def deploy_helper(
         print_sent(sent, f"created {address} on chain {chain}")
     else:
         console().print(f"{address} is on chain {chain} already; all keepers share it")
-
-
-async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
-    """Return whether the helper and the deployment proxy are on a chain."""
-    ask = partial(chain.endpoints.call, "eth_getCode")
-    deployed = {}
-    for name, address in (
-        ("helper", close_contract.helper_address()),
-        ("deployer", close_contract.CREATE2_DEPLOYER),
-    ):
-        deployed[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
-    return deployed

@@ -48,9 +48,5 @@ class Clock:
         """
         return Instant(self.now() - max(0.0, self.unix() - stored))
 
-    def unix_of(self, instant: Instant) -> UnixTime:
-        """Return the unix time of an instant, for storing or showing it."""
-        return UnixTime(self.unix() - self.age_s(instant))
-
 
 CLOCK = Clock()

@@ -316,11 +316,9 @@ class HyperliquidVenue(base.MarginVenue):
     def _reading(
         self, account: GuardedAccount, approval: KeyCheck, reserves: dict[str, Reserve]
     ) -> AccountReading | str:
-        name, user, markets = (
-            account_name(account),
-            self._users.users[_user(account)],
-            self._users.markets,
-        )
+        name = account_name(account)
+        user = self._users.users[_user(account)]
+        markets = self._users.markets
         dex, mode = dex_of(name), user.state.mode
         agent_problem = f"{approval.text}; run `{approval.remedy}`" if approval.remedy else ""
         blocked, bad_key = (agent_problem, approval) if approval.fatal else ("", None)
@@ -506,11 +504,9 @@ class HyperliquidVenue(base.MarginVenue):
 
     async def _withdrawal(self, draft: Rescue, dex: str) -> SignedAction:
         # `partner` is the venue of the losing side of a hedged pair, which receives the profit.
-        move_profit, partner, key = (
-            self.section.move_profit,
-            draft.source.split()[-1],
-            self._profit_key,
-        )
+        move_profit = self.section.move_profit
+        partner = draft.source.split()[-1]
+        key = self._profit_key
         assert move_profit is not None
         assert not isinstance(key, str)
         to = move_profit.destinations[partner].lower()

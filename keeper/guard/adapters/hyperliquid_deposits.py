@@ -316,10 +316,8 @@ class HookDeposits:
         if draft.order and self._ordered and not quote.error:
             gas = balances.gas.with_approval(chain, CallKind.BRIDGE_SEND)
             return self._ordered.prepare(draft, fee_of, balances.gas_cost(chain, gas))
-        messenger, units = (
-            read_address(origin.messenger),
-            min(draft.amount, self._usdc_balance(chain)),
-        )
+        messenger = read_address(origin.messenger)
+        units = min(draft.amount, self._usdc_balance(chain))
         fee = fee_of(units)
         if quote.error or units - fee < USD:
             raise ValueError(quote.error or "the balance does not cover Circle's fee")

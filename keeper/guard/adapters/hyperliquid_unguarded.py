@@ -60,11 +60,9 @@ class UnguardedAccounts:
 
     async def _read(self, user: str) -> tuple[object, list[MarginAccount]]:
         self._sizes[user] = _sizes(self._users.users[user].accounts.values())
-        known, markets, coverage = (
-            self._users.users[user],
-            self._users.markets,
-            self._coverage(user),
-        )
+        known = self._users.users[user]
+        markets = self._users.markets
+        coverage = self._coverage(user)
         dexes = [dex for dex in markets.collateral if dex not in known.state.dexes]
         with parsing():
             state = await accounts.read_user(self._client, user, known.state.mode, dexes, spot=True)

@@ -58,7 +58,9 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     if protection.shortage is Shortage.LIMIT and status.planned and status.decision:
         limit = needed_limit(status.planned, status.decision)
         command = f"keeper guard add {owner} --venue {account.venue} --max {limit}"
-        return Remedy("Raise the daily limit:", command + " --browser" * bool(status.orders))
+        return Remedy(
+            "Raise the daily limit:", f"{command} --browser" if status.orders else command
+        )
     if protection.shortage is Shortage.GAS:
         return gas_remedy(next(need for need in status.gas if need.is_short), funding_address)
     if status.orders and status.advice:
@@ -67,7 +69,7 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     if status.orders and status.planned:
         methods = {source.method for source in status.planned.sources if source.order}
         command = f"keeper guard add {owner} --venue {account.venue} --browser"
-        command += " --funds auto" * (methods == {RescueMethod.UNWIND})
+        command += " --funds auto" if methods == {RescueMethod.UNWIND} else ""
         return Remedy("Add funds if they are short, and sign what has changed:", command)
     if protection.shortage is Shortage.FUNDS:
         for source in status.planned.sources if status.planned else ():

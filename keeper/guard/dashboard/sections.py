@@ -471,7 +471,7 @@ def total_kind(rescue: Rescue) -> str:
 def _rescues_paid(need: GasNeed) -> str:
     """Return for how many rescues a balance pays at a crash's fee."""
     rescues = need.balance // need.crash_wei
-    return f"{min(rescues, MAX_SHOWN_RESCUES):,}" + "+" * (rescues > MAX_SHOWN_RESCUES)
+    return f"{MAX_SHOWN_RESCUES:,}+" if rescues > MAX_SHOWN_RESCUES else f"{rescues:,}"
 
 
 def _is_repaid(status: AccountStatus) -> bool:
@@ -511,14 +511,15 @@ def _fall_scenario(status: AccountStatus, fall_ppm: int) -> Json[PriceFallRow]:
     shocked_ppm = status.planned.state.shocked(fall_ppm).health_ppm
     can_act = status.protection.state is not ProtectionState.UNPROTECTED
     stops = (one.stop_ppm for one in status.planned.sources if one.capacity and not one.unusable)
+    condition = ", if gradual" if shocked_ppm < PPM else ""
     if can_act and PPM - fall_ppm <= max(stops, default=0):
-        state, text = Urgency.SOON, "stop loss sells" + ", if gradual" * (shocked_ppm < PPM)
+        state, text = Urgency.SOON, f"stop loss sells{condition}"
     elif shocked_ppm >= status.decision.trigger_ppm:
         state, text = Urgency.FINE, "fine"
     elif fall_ppm <= status.protection.covered_fall_ppm and can_act:
-        state, text = Urgency.SOON, "guard acts" + ", if gradual" * (shocked_ppm < PPM)
+        state, text = Urgency.SOON, f"guard acts{condition}"
     elif status.protection.state is ProtectionState.PROTECTED and can_sell_out(status.planned):
-        state, text = Urgency.SOON, "guard sells" + ", if gradual" * (shocked_ppm < PPM)
+        state, text = Urgency.SOON, f"guard sells{condition}"
     else:
         state, text = Urgency.ACT, "not covered"
     row = PriceFallRow(fall_ppm, _clamped_health(shocked_ppm), state, text)

@@ -152,17 +152,13 @@ class _Loan:
     def __init__(
         self, case: ModelLoan, price: int, settings: GuardSettings, block_s: int, rule: TriggerRule
     ) -> None:
-        self._case, self._settings, self._rule, self._confirmation_s = (
-            case,
-            settings,
-            rule,
-            2 * block_s,
-        )
-        self._debt, self._local_funds, self._remote_funds = (
-            case.debt,
-            case.local_funds,
-            case.remote_funds,
-        )
+        self._case = case
+        self._settings = settings
+        self._rule = rule
+        self._confirmation_s = 2 * block_s
+        self._debt = case.debt
+        self._local_funds = case.local_funds
+        self._remote_funds = case.remote_funds
         self._collateral = ceil_div(
             case.debt * case.health_ppm * WEI_PRICE_PER_MICRO_USD, LIQUIDATION_THRESHOLD_PPM * price
         )

@@ -48,10 +48,8 @@ class LendingVenues:
         chains: those that have endpoints.
         market_of: returns the same market for the same venue name, or raises `ValueError`.
         bridges: those over which funds can move.
-        executor: sends transactions.
         account: the address that holds the guard's funds on every chain.
         store: has the orders.
-        clock: gives the time.
         fetch: queries the bridges' services.
         for_fee: the accounts are other people's. They get none of the keeper's funds, and their
             orders are sent from the liquidator's account, so that they never delay the guard's.

@@ -114,11 +114,12 @@ class MarketWatch:
             orders = await reader.open_orders(holding)
             closing = (one.size for one in orders if one.reduce_only or holding.kind == "spot")
             size = abs(sum((size for size in closing if size * holding.size < 0), ZERO))
-            risks["orders"] = (
+            text = (
                 f"open orders hold {size.normalize():f} {holding.underlying} of it, so the venue"
                 " may refuse the guard's order; cancel them"
-            ) * bool(size)
-            risks["blocked"] = risks["orders"] * (size * 2 > abs(holding.size))
+            )
+            risks["orders"] = text if size else ""
+            risks["blocked"] = text if size * 2 > abs(holding.size) else ""
         except RemoteFault as fault:
             failures.append(f"cannot be checked for open orders: {fault}")
         try:

@@ -52,11 +52,6 @@ def approval_call(order: Order, amount: int) -> BridgeCall:
     return BridgeCall(chain, funds.approved_token, data)
 
 
-def wrap_call(chain: ChainId, weth: bytes, amount: int) -> BridgeCall:
-    """Return the transaction that wraps ether, which no contract can take from a wallet."""
-    return BridgeCall(chain, weth, calldata("deposit()"), amount)
-
-
 def protect_call(
     signed: SignedProtectOrder[ProtectionOrder],
     amount: int,

@@ -193,8 +193,6 @@ class ProtectionOrder:
 
     Args:
         terms: the owner, the funds and the limits.
-        loan: the loan.
-        action: what the order does.
         token: what is repaid or supplied.
         below_ppm: the order applies only below this health factor.
         above_ppm: the health factor must not end above this.

@@ -70,11 +70,6 @@ class Standing:
     daily_left: int = 0
     total_left: int = 0
 
-    @property
-    def left(self) -> int:
-        """The amount that the order may take now."""
-        return 0 if self.problem else min(self.daily_left, self.total_left)
-
 
 def standing_read(signed: SignedProtectOrder[Order]) -> Call:
     """Return the read whose output `standing` takes. It runs the code of an owner that has any."""

@@ -19,11 +19,7 @@ the default distance from trigger to target. `NO_DEBT` is the health factor with
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from keeper.guard.planner.allocation import (
-    add_stop_loss,
-    add_unwind,
-    allocate,
-)
+from keeper.guard.planner.allocation import add_stop_loss, add_unwind, allocate
 from keeper.guard.planner.arrivals import stay_below_bound
 from keeper.guard.planner.cover import covered_fall
 from keeper.guard.planner.decision import describe, finish
@@ -36,16 +32,8 @@ from keeper.guard.planner.model import (
     Shortage,
     has_reached,
 )
-from keeper.guard.planner.readiness import (
-    crash_warnings,
-    needed_limit,
-    set_levels,
-)
-from keeper.guard.planner.sources import (
-    MINOR_DIVISOR,
-    REACTION_S,
-    ranked_sources,
-)
+from keeper.guard.planner.readiness import crash_warnings, needed_limit, set_levels
+from keeper.guard.planner.sources import MINOR_DIVISOR, REACTION_S, ranked_sources
 
 __all__ = [
     "ANY_OWN_FUNDS",

@@ -99,14 +99,12 @@ def advise_on_suspension(position: Position, venue: str, stop: ChosenSale) -> Or
     """Return the step that renews, replaces or drops the suspended stop loss of a loan."""
     name = stop.collateral.lower()
     sold = next((one for one in position.collaterals if one.symbol.lower() == name), None)
-    text, edit = (
-        "Give --stop-loss a price that suits this loan, or drop it:",
-        IntentEdit(stop_loss=Decimal(0)),
-    )
+    text = "Give --stop-loss a price that suits this loan, or drop it:"
+    edit = IntentEdit(stop_loss=Decimal(0))
     is_same = sold and position.debts[0].token == stop.debt
     if sold and is_same and not stop_loss_problem(stop.stop_loss, position, sold)[0]:
-        sell = sold.symbol * (sold is not position.collaterals[0])
-        text = f"Renew it, or drop it with --stop-loss {NONE}{' and no --sell' * bool(sell)}:"
+        sell = "" if sold is position.collaterals[0] else sold.symbol
+        text = f"Renew it, or drop it with --stop-loss {NONE}{' and no --sell' if sell else ''}:"
         edit = IntentEdit(sell=sell, stop_loss=stop.stop_loss)
     elif sold and is_same and sold.price <= stop.stop_loss * position.debts[0].price:
         text = (

@@ -130,7 +130,6 @@ class FundsComparison:
 
     Args:
         result: is filled in.
-        loan: the account's facts.
         follows: the daily limit follows the loan.
         renews: the owner asked for new orders.
     """
@@ -243,7 +242,7 @@ class FundsComparison:
 
     def _flaw(self, signed: OrderFacts, wanted: PlannedOrder, *, adds_bridge: bool) -> str:
         planner, order, left = self._result.planner, signed.order, self._left(signed)
-        if lapse := _lapse(signed, planner) or "is renewed" * self._renews:
+        if lapse := _lapse(signed, planner) or ("is renewed" if self._renews else ""):
             return lapse
         if (self._is_short or not left) and _is_below(left, wanted.order.terms.limits.daily):
             return f"allows only {approx_dollars(wanted.funds.asset.value_of(left))} today"
@@ -318,7 +317,7 @@ def compare_sale(
     problem = ""
     if sale.stop_loss and not is_new:
         problem = stop_loss_problem(sale.stop_loss, position, sold, may_be_due=not flaw)[0]
-        problem = problem or "the loan owes another token now" * (sale.debt != debt.token)
+        problem = problem or ("the loan owes another token now" if sale.debt != debt.token else "")
         if flaw and wanted.doubt and sale.terms.publish:  # a publication would confirm it
             problem = problem or "it is in doubt, so only --stop-loss PRICE publishes it again"
     if problem:

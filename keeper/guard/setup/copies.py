@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from eth_utils.address import to_checksum_address
 
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, as_config_error
 from keeper.common.formatting import chain_name
 from keeper.common.storage.files import read_text
 from keeper.common.timing.clock import CLOCK
@@ -182,10 +182,8 @@ def save_copies(
     purposes = {_purpose_of(signed.order) for signed in orders}
     earlier = [signed.order for signed in owners_orders(store, [account])]
     store.remove_signed(account, *(digest(one) for one in earlier if _purpose_of(one) in purposes))
-    try:
+    with as_config_error(ValueError, where="--orders"):
         store.save_signed(account, *orders)
-    except ValueError as error:
-        raise ConfigError(str(error), where="--orders") from error
     store.permit(*(digest(signed.order) for signed in orders))
     # Without choices of its own, the account takes those that the copies show.
     chosen = LoanIntent(daily_limit=account.settings.daily_limit)

@@ -71,7 +71,7 @@ class IntentEdit:
 
     def for_later_loans(self, default: LoanIntent) -> LoanIntent:
         """Return the choices for later loans with these options. A stop loss is for one loan."""
-        return self._edited(default, self.sell * (self._adds_sale and not self.stop_loss))
+        return self._edited(default, self.sell if self._adds_sale and not self.stop_loss else "")
 
     def _sold(self, loan: LoanFacts) -> str:
         """Return the symbol of the loan's collateral that a new sale names, if there is one."""

@@ -143,8 +143,3 @@ class Intent(msgspec.Struct, frozen=True):
     def changed(self, venues: Iterable[str], **fields: Any) -> Intent:
         """Return it with some fields of some accounts' `LoanIntent` replaced."""
         return self.with_loans({venue: replace(self.of(venue), **fields) for venue in venues})
-
-    def with_orders(self, venues: Iterable[str]) -> Intent:
-        """Let the plan choose funds for those accounts whose owner has made no choice yet."""
-        undecided = [one for one in venues if not (self.of(one).has_orders or self.of(one).epochs)]
-        return self.changed(undecided, funds=(AUTO_FUNDS,))

@@ -145,11 +145,9 @@ async def read_facts(
     owner, now_s = accounts[0].owner, CLOCK.unix_s()
     accounts = [account for account in accounts if takes_orders(guard, account)]
     with guard.open_database() as store:
-        intent, stored, rescues = (
-            stored_intent(store, owner),
-            store.signed_orders(),
-            store.rescues(),
-        )
+        intent = stored_intent(store, owner)
+        stored = store.signed_orders()
+        rescues = store.rescues()
         signer = signer or intent.payer
         ended, known_loans = store.ended_orders(signer), store.known_loans()
         others = [

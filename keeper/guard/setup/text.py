@@ -98,7 +98,9 @@ def funds_rows(planners: Sequence[OrderPlanner], used: Sequence[OwnerFunds]) -> 
         address = to_checksum_address(funds.token)
         if funds in used:
             text += f". Used below. Its contract is {address}."
-            text += " Anyone can send you shares: check that you chose it." * funds.may_be_gift
+            text += (
+                " Anyone can send you shares: check that you chose it." if funds.may_be_gift else ""
+            )
         elif all(obstacles):
             text += f". Cannot be used: {obstacles[0]}."
         else:
@@ -157,7 +159,7 @@ def order_title(planned: PlannedOrder) -> str:
     if isinstance(order, BridgeOrder):
         return f"bridge {funds}"
     if order.terms.funds.source is Source.COLLATERAL:
-        return f"sell the collateral {funds}" + " at a stop loss" * bool(order.stop_price)
+        return f"sell the collateral {funds}{' at a stop loss' if order.stop_price else ''}"
     return f"{'add collateral' if order.action is OrderAction.SUPPLY else 'repay'} with {funds}"
 
 
@@ -177,9 +179,8 @@ def order_rows(planned: PlannedOrder, keeper: bytes) -> Rows:
         for one in terms.executors
     ]
     total = f"{token_text(asset, limits.total)} in all"
-    daily = f"{token_text(asset, limits.daily)} within 24 hours and " * (
-        limits.daily < limits.total
-    )
+    has_daily = limits.daily < limits.total
+    daily = f"{token_text(asset, limits.daily)} within 24 hours and " if has_daily else ""
     return [
         ("Allows", _action_text(planned)),
         ("When", _condition_text(planned)),

@@ -14,14 +14,15 @@ from functools import partial
 import trio
 
 from keeper.bridges.known import chain_name
+from keeper.bridges.port import BridgeCall
 from keeper.chain.concurrent import gather
-from keeper.chain.port import Simulation
+from keeper.chain.port import Call, Chain, Simulation
+from keeper.chain.sequence import in_sequence
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.common.units import NO_DEBT, USD, ChainId
 from keeper.guard.background import RECHECK
 from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S
-from keeper.guard.loans.simulation import NO_OVERRIDES, simulate_in_order
 from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.rescue import Rescue, reserve_id
 from keeper.guard.sources.port import (
@@ -35,11 +36,13 @@ from keeper.guard.sources.port import (
 from keeper.venues.loans.balances import Balances
 from keeper.venues.loans.gas_reserve import gas_limit
 from keeper.venues.loans.position import TokenPosition
+from keeper.venues.reverts import explain_rescue_revert
 
 _Place = tuple[str, str]
 """A venue's name and a source's id. All loans of that venue share one simulation."""
 _Sample = tuple[int, bytes, FundingSource, LendingReading]
 """The amount, the account's key and the terms of the largest rescue at a reading."""
+NO_OVERRIDES = "the endpoint does not support state overrides"
 
 
 class KeeperFunds(LoanSource):
@@ -188,3 +191,18 @@ def keep_for(balances: Balances, loan: GuardedLoan, offers: Sequence[SourceOffer
         own = (offer.keeper_token for offer in offers if offer.terms.repays == debt.token)
         units = 0 if has_order else min(debt.amount, debt.units(account.settings.daily_limit))
         balances.keep(account.key + debt.token, units, list(dict.fromkeys(filter(None, own))))
+
+
+async def simulate_in_order(chain: Chain, sender: bytes, calls: Sequence[BridgeCall]) -> Simulation:
+    """Return the calls' gas at the latest block, or the reason why one of them would fail.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    steps = [Call(call.to, call.data, value=call.value) for call in calls]
+    result = await chain.simulate(in_sequence(sender, steps))
+    if not result.ok:
+        reason = explain_rescue_revert(result.cause) or "a transaction reverted"
+        return Simulation(False, result.output, reason=reason)
+    # `in_sequence` injects a program that returns 1, so no output means that it was not injected.
+    return result if any(result.output) else Simulation(False, b"", reason=NO_OVERRIDES)

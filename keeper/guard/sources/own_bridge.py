@@ -134,10 +134,8 @@ class OwnBridge(KeeperFunds):
         """Quote each route again, for its largest transfer."""
         largest: dict[BridgeRoute, int] = {}
         for draft in drafts:
-            route, position = (
-                self._routes.by_id[draft.source],
-                reading.loans[draft.account].position,
-            )
+            route = self._routes.by_id[draft.source]
+            position = reading.loans[draft.account].position
             debt = find_token(position.debts, route.bridge.tokens(route.crossing)[1])
             largest[route] = max(largest.get(route, 0), debt.units(draft.amount) if debt else 0)
         with self._check_timeout.move_on_after(PREPARE_S) as timeout:

@@ -124,10 +124,8 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
     async def build(self, current: LoanOrder, draft: Rescue) -> Rescue:
         """Return a draft with its transactions. A swap is quoted again."""
         chain = current.order.terms.chain
-        now_s, deadline = (
-            self.balances.funds[chain].timestamp,
-            self.services.tracker.tasks.deadline(chain),
-        )
+        now_s = self.balances.funds[chain].timestamp
+        deadline = self.services.tracker.tasks.deadline(chain)
         rescue = await _with_calls(current, draft, now_s, deadline)
         self._left_before[rescue.id] = current.view.total_left
         self._in_use.add((rescue.account, rescue.order))

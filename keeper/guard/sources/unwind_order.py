@@ -14,6 +14,7 @@ import structlog
 from keeper.chain.concurrent import gather
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
+from keeper.common.abi import calldata
 from keeper.common.formatting import duration
 from keeper.common.schedule import URGENT, Schedule
 from keeper.common.units import PPM
@@ -34,14 +35,14 @@ from keeper.guard.sources.port import (
     SourceServices,
 )
 from keeper.guard.store import GuardStore
-from keeper.guard.unwind import watch
-from keeper.guard.unwind.check import quote_unwind
+from keeper.guard.unwind.check import SIZE_DIVISORS, quote_unwind
 from keeper.guard.unwind.order import CURRENT_VERSION, SIGN_AGAIN, SignedOrder
 from keeper.guard.unwind.quote import UnwindQuote, oracle_price
 from keeper.guard.unwind.routes import SaleAttempt, urgency_of
+from keeper.venues.loans.aave_v3 import AaveMarket
 from keeper.venues.loans.gas_reserve import gas_limit
 from keeper.venues.loans.market import LendingMarket
-from keeper.venues.loans.position import Position, find_token
+from keeper.venues.loans.position import Position, TokenPosition, find_token
 from keeper.venues.underlyings import underlying_of
 
 log = structlog.get_logger(__name__)
@@ -59,7 +60,7 @@ HEDGE_MOVE_PPM = 50_000
 
 @dataclass(frozen=True, slots=True)
 class _Seen:
-    """An order's loan at one block, with the results of `watch.conditions` and `compare`."""
+    """An order's loan at one block, with the results of `_quote_conditions` and `compare`."""
 
     loan: GuardedLoan
     block: int
@@ -153,7 +154,7 @@ class UnwindOrders(LoanSource):
     def reads(self, markets: Mapping[bytes, LendingMarket], debts: Collection[Debt]) -> list[Call]:
         """Return the reads that show when an order needs a new quote."""
         ordered = ((one, markets[key]) for key, one in self._signed.items() if key in markets)
-        calls = [call for signed, market in ordered for call in watch.reads(signed, market)]
+        calls = [call for signed, market in ordered for call in _watched_reads(signed, market)]
         quotes = (one.quote for key, one in self._orders.items() if key in markets and one.quote)
         return calls + [call for quote in quotes for one in quote.liquidity for call in one.calls]
 
@@ -170,7 +171,7 @@ class UnwindOrders(LoanSource):
                 replace(_source(reading), unusable=EXPIRED if has_expired else SIGN_AGAIN)
             )
             return
-        conditions = watch.conditions(signed, loan.market, position, reading.outputs)
+        conditions = _quote_conditions(signed, loan.market, position, reading.outputs)
         seen = _Seen(loan, reading.funds.number, conditions)
         if key not in self._orders:
             self._orders[key] = _Order(signed, Schedule(RECHECK, self.balances.clock), seen, seen)
@@ -270,3 +271,35 @@ class UnwindOrders(LoanSource):
             order.quote, order.quoted = quote if is_current else None, seen
             order.seen = replace(order.seen, liquidity=("", False))
             order.checks.finish(quote.reason)
+
+
+def _watched_reads(signed: SignedOrder, market: LendingMarket) -> list[Call]:
+    """Return the reads of the owner's permission, and of the pool's cash in both tokens."""
+    if not isinstance(market, AaveMarket):
+        return []
+    cash = *market.cash_reads(signed.order.collateral), *market.cash_reads(signed.order.debt)
+    return [*_permission_reads(signed), *cash]
+
+
+def _quote_conditions(
+    signed: SignedOrder, market: LendingMarket, position: Position, outputs: Mapping[Call, bytes]
+) -> tuple[object, ...]:
+    """Return a value that changes when the order needs a new quote."""
+    if not isinstance(market, AaveMarket):
+        return ()
+
+    def sizes_in_cash(part: TokenPosition) -> int:
+        answers = filter(None, map(outputs.get, market.cash_reads(part.token)))
+        cash = min((int.from_bytes(answer[:32]) for answer in answers), default=part.amount)
+        return sum(cash >= part.amount // divisor for divisor in SIZE_DIVISORS)
+
+    sold = find_token(position.collaterals, signed.order.collateral)
+    debt = find_token(position.debts, signed.order.debt)
+    cash = (sizes_in_cash(part) for part in (sold, debt) if part)
+    return *map(outputs.get, _permission_reads(signed)), *cash
+
+
+def _permission_reads(signed: SignedOrder) -> list[Call]:
+    owner = signed.order.owner
+    allowance = Call(signed.share, calldata("allowance(address,address)", owner, signed.helper))
+    return [allowance, Call(signed.helper, calldata("nonces(address)", owner))]

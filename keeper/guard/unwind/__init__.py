@@ -2,5 +2,5 @@
 
     order.py ─▶ draft.py ─▶ signing.py ─▶ guard.db ─▶ check.py ─▶ quote.py
 
-`routes.py` quotes the sale, and `watch.py` notices the changes that call for a new check.
+`routes.py` quotes the sale.
 """

@@ -127,10 +127,8 @@ async def _quote(
     block: int,
 ) -> UnwindQuote:
     order = signed.order
-    debt, sold = (
-        find_token(position.debts, order.debt),
-        find_token(position.collaterals, order.collateral),
-    )
+    debt = find_token(position.debts, order.debt)
+    sold = find_token(position.collaterals, order.collateral)
     quote = UnwindQuote(chain.id, signed, sender=sender)
     if sold is not None and sells_beyond_debt(order, position):
         debt = debt or await _debt_token(chain, signed)

@@ -157,10 +157,8 @@ class UnwindQuote:
             ValueError: the route failed.
         """
         data, debt = self.call_data(signed, amount), self.debt_of(position)
-        route, sold = (
-            self._offer(amount).route,
-            find_token(position.collaterals, signed.order.collateral),
-        )
+        route = self._offer(amount).route
+        sold = find_token(position.collaterals, signed.order.collateral)
         if route is None:
             return data
         if self.sale is None or debt is None or sold is None:

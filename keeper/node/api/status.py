@@ -91,8 +91,6 @@ class StatusRoutes:
 
     Args:
         mode: transactions are refused (off), logged (shadow), simulated (dry) or sent (live).
-        metrics: the metrics registry.
-        health: returns the readiness.
         parts: functions that return each component's fields of /status; later ones take priority.
         snapshots: returns the latest snapshots; None if there is no committee.
     """
@@ -120,7 +118,7 @@ class StatusRoutes:
             "/account": self._account,
             "/accounts": self._accounts,
             "/standby": self._standby,
-            "/pools": self._pools,
+            "/pools": lambda query: self._sealed(lambda one: one.pools(account_id(query))),
             "/quotes": self._quotes,
             "/proof": self._proof,
         }
@@ -156,11 +154,7 @@ class StatusRoutes:
             owner = read_address(parse_qs(query).get("owner", [""])[0])
         except ValueError:
             return Response(b'{"error": "owner is not an address"}', 400)
-        snapshots = self._snapshots()
-        accounts = None if snapshots is None else snapshots.accounts_of(owner)
-        if accounts is None:
-            return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
-        return json_response(accounts)
+        return self._sealed(lambda snapshots: snapshots.accounts_of(owner))
 
     def _standby(self, query: str) -> Response:
         """Answer /standby?orders=0x…,0x…: the duties of these standby orders."""
@@ -169,18 +163,14 @@ class StatusRoutes:
             orders = [read_bytes(name, 32) for name in names if name]
         except ValueError:
             return Response(b'{"error": "orders is not a list of IDs"}', 400)
-        snapshots = self._snapshots()
-        duties = None if snapshots is None else snapshots.standby(orders)
-        if duties is None:
-            return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
-        return json_response(duties)
+        return self._sealed(lambda snapshots: snapshots.standby(orders))
 
-    def _pools(self, query: str) -> Response:
+    def _sealed(self, read: Callable[[SealedAccounts], object]) -> Response:
         snapshots = self._snapshots()
-        pools = None if snapshots is None else snapshots.pools(account_id(query))
-        if pools is None:
+        value = None if snapshots is None else read(snapshots)
+        if value is None:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
-        return json_response(pools)
+        return json_response(value)
 
     def _quotes(self, query: str) -> Response:
         """Answer /quotes, and /quotes?chain=…&id=0x… with that account's quote."""

@@ -49,7 +49,6 @@ class Earnings:
     """The earnings, costs and gas balances of one keeper.
 
     Args:
-        income: the income ledger.
         ledger: all gas payments.
         balances: the accounts that pay for gas.
         native_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.

@@ -128,12 +128,9 @@ class Overview:
     Args:
         name: returns the keeper's name and mode.
         address: the operator's address.
-        event_log: the stored history.
         conditions: returns the conditions of all components.
-        sources: supply the sections.
         accounts: at least one list of accounts, with the owner's own first.
         status_sentence: returns the status sentence for when there is no alert.
-        notifier: sends notifications.
         metrics: exports the alerts to Prometheus.
         clock: times the polls and the stored events.
         subject: words the subjects of alerts.

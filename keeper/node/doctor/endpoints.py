@@ -31,13 +31,13 @@ from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import Finding, RpcCall, failure, ok, warning
-from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.settings.network import ChainSpec
 
 SLOW_RESPONSE_S = 1.0
 """Two consensus time steps: with an endpoint this slow, a member reports every block late."""
 PARSE_ERRORS = (TypeError, ValueError, KeyError)
 """The errors that parsing a malformed response can raise."""
+_EMPTY_CALL = {"to": "0x" + "00" * 20, "data": "0x"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,3 +308,20 @@ def grade_forks(
         )
     else:
         yield ok(check, f"a fork follows on {day}; headers are known up to {codec.NEWEST_FORK}")
+
+
+async def check_pinned_call(chain: ChainId, url: str, rpc: RpcCall) -> list[Finding]:
+    """Return a finding if the endpoint refuses a call at a recent block's hash (EIP-1898)."""
+    head = await rpc(url, "eth_getBlockByNumber", ("latest", False))
+    # The parent has reached every node behind a load balancer. The genesis block has no parent.
+    block_hash = head["parentHash"] if int(head["number"], 16) else head["hash"]
+    try:
+        await rpc(
+            url, "eth_call", (_EMPTY_CALL, {"blockHash": block_hash, "requireCanonical": True})
+        )
+    except RemoteFault as fault:
+        if isinstance(fault, RpcError) and fault.refusal in NEEDS_COOLDOWN:
+            raise  # a quota or a refused key says nothing about this feature
+        message = f"{redact_url(url)} cannot run eth_call at a block hash: {fault.detail}"
+        return [failure(f"chain_{chain}_calls", message, "use an endpoint that supports EIP-1898")]
+    return []

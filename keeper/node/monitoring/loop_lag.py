@@ -95,10 +95,8 @@ class LoopLagMonitor(trio.abc.Instrument):
 
     def _report(self, now: float) -> None:
         """Log the slowest step since the last report, and evaluate the whole period."""
-        elapsed, cause = (
-            now - self._reported_at,
-            max(self._blocked_s, key=self._blocked_s.__getitem__),
-        )
+        elapsed = now - self._reported_at
+        cause = max(self._blocked_s, key=self._blocked_s.__getitem__)
         if self._slow_steps:
             worst_ms = round(self._worst_s * 1000)
             log.warning(

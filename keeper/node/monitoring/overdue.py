@@ -9,16 +9,20 @@ alerts therefore depends only on the names and chains, and none makes the keeper
 import re
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 
 from keeper.common.condition import Condition, bad, ok, unknown
+from keeper.common.errors import StoreBlockedError
 from keeper.common.formatting import short
+from keeper.common.hashing import keccak
 from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Schedule
+from keeper.common.storage.store import Store
 from keeper.common.timing.clock import CLOCK, Clock, Instant
 from keeper.common.units import ChainId
 from keeper.node.monitoring.node_checks import chain_error_text
-from keeper.node.monitoring.overdue_causes import StoredCauses
 
 KIND = "overdue_work"
 POLL_S = 5.0
@@ -34,6 +38,9 @@ CAUSE_LENGTH = 80
 NO_CAUSE = "this keeper knows no cause"
 OTHER_CAUSES = "other causes"
 _VALUE = re.compile(r"\w+://\S+|0x[0-9a-fA-F]+|\d[\d,.]*")
+MAX_STORED = 1_000
+"""Outsiders can make much work fail, and every change rewrites the table."""
+_TABLE = "CREATE TABLE overdue_causes (work BLOB PRIMARY KEY, cause TEXT NOT NULL) WITHOUT ROWID"
 
 
 @dataclass(slots=True)
@@ -154,6 +161,35 @@ def _describe(alike: Sequence[_AgedWork], now: float) -> str:
     work = oldest.work
     about = f" for {short(work.about)}" if work.about else ""
     others = f", and {len(alike) - 1:,} more are overdue" if len(alike) > 1 else ""
-    age = f"{'at least ' * oldest.is_inherited}{(now - oldest.since) / 60:.0f} min"
+    age = f"{'at least ' if oldest.is_inherited else ''}{(now - oldest.since) / 60:.0f} min"
     text = f"the {work.name}{about} has been pending for {age}{others}: {_printable(oldest.cause)}"
     return chain_error_text(work.chain, text)
+
+
+def _key(work: PendingWork) -> bytes:
+    """Return the identity of some work, which is the same in every process."""
+    return keccak(repr((work.name, work.chain, work.id)).encode())
+
+
+class StoredCauses:
+    """The table of causes, in the node's database."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        store.table("overdue_causes", 1, _TABLE, added=True)
+        self._written: dict[bytes, str] = dict(store.read("SELECT work, cause FROM overdue_causes"))
+
+    def get(self, work: PendingWork) -> str:
+        """Return the stored cause of some work, or an empty string."""
+        return self._written.get(_key(work), "") if self._written else ""
+
+    def replace(self, causes: Iterable[tuple[PendingWork, str]]) -> None:
+        """Store only these causes. The first ones are kept if there are too many."""
+        kept = {_key(work): cause for work, cause in islice(causes, MAX_STORED)}
+        if kept == self._written:
+            return
+        with suppress(StoreBlockedError):  # the next call tries again
+            with self._store.cached() as rows:
+                rows.execute("DELETE FROM overdue_causes")
+                rows.executemany("INSERT INTO overdue_causes VALUES (?, ?)", kept.items())
+            self._written = kept

@@ -10,7 +10,7 @@ import structlog
 import trio
 
 from keeper.common.condition import Condition, bad, ok
-from keeper.common.errors import LocalError
+from keeper.common.errors import LocalError, first_error
 from keeper.common.timing.clock import CLOCK, Instant
 from keeper.node.monitoring.conditions import REPORT_BUG
 
@@ -64,9 +64,7 @@ class Restarter:
 
     def _record(self, name: str, error: BaseException) -> None:
         log.error("component_failed", component=name, exc_info=error)
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        text = f"the {name} failed and is retried: {error!r}"[:400]
+        text = f"the {name} failed and is retried: {first_error(error)!r}"[:400]
         self._failures[name] = CLOCK.now(), text
 
     def failures(self) -> dict[str, str]:

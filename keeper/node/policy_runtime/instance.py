@@ -7,6 +7,7 @@ view ─▶ PolicyHost ─▶ Outcome ─▶ caller          without acts while 
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,7 +22,6 @@ from keeper.common.storage.store import Store
 from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.node.policy_runtime.control import POLL_S, control_of
 from keeper.node.policy_runtime.home_paths import moved_target, stored_target
-from keeper.node.policy_runtime.price_store import PriceStore
 from keeper.node.policy_runtime.signal_store import SignalStore
 from keeper.node.policy_runtime.swap import ShadowRun
 from keeper.node.policy_runtime.versions import is_built_in
@@ -29,7 +29,7 @@ from policies.api import Act, Kind, MarketView, Skip
 from policies.records.format import Decided, Entry, Viewed, state_hash
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 from policies.sandbox.process import BUSY, printable_lines
-from policies.views import NOT_IN_NETWORK, NOT_ON_VENUES, has_work
+from policies.views import NOT_IN_NETWORK, NOT_ON_VENUES, Sample, has_work
 
 log = structlog.get_logger(__name__)
 
@@ -37,6 +37,7 @@ IDLE_CALL_S = 20.0
 """How often a built-in liquidation policy is called without tasks. That keeps the past prices."""
 MAX_LINES, MAX_LINE, LINES_S = 100, 1_000, 10.0
 """A policy's output in the log: at most so many lines, of this length, in this time."""
+_decode = msgspec.msgpack.Decoder(tuple[tuple[bytes, int], ...]).decode
 
 
 class PolicyInstance:
@@ -45,7 +46,6 @@ class PolicyInstance:
     Args:
         kind: the section of `keeper.toml` with its settings.
         venue: its venue; empty for the network's own tasks.
-        policy: the policy to run.
         home: the node's data directory.
         store: stores its state.
         record: receives entries for the node's record.
@@ -232,3 +232,36 @@ class _OutputLog:
                 return
             text = printable_lines(line[:MAX_LINE].decode(errors="replace"))
             log.info("policy_output", kind=self._kind, text=text)
+
+
+class PriceStore:
+    """The price samples of one policy instance."""
+
+    def __init__(self, store: Store, place: str) -> None:
+        store.table(
+            "policy_prices",
+            1,
+            "CREATE TABLE policy_prices (place TEXT, at_ms INTEGER, prices BLOB,"
+            " PRIMARY KEY (place, at_ms))",
+            added=True,
+        )
+        self._store, self._place = store, place
+
+    def load(self) -> list[Sample]:
+        """Return the samples, oldest first."""
+        rows = self._store.read(
+            "SELECT at_ms, prices FROM policy_prices WHERE place = ? ORDER BY at_ms", (self._place,)
+        )
+        return [(at_ms, _decode(prices)) for at_ms, prices in rows]
+
+    def add(self, sample: Sample, oldest_ms: int) -> None:
+        """Store a sample as the newest, and delete those before a time. A full disk is ignored."""
+        with suppress(StoreBlockedError, OverflowError), self._store.cached() as rows:
+            rows.execute(
+                "INSERT OR REPLACE INTO policy_prices VALUES (?, ?, ?)",
+                (self._place, sample[0], msgspec.msgpack.encode(sample[1])),
+            )
+            rows.execute(
+                "DELETE FROM policy_prices WHERE place = ? AND at_ms NOT BETWEEN ? AND ?",
+                (self._place, oldest_ms, sample[0]),
+            )

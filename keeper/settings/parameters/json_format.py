@@ -18,6 +18,8 @@ from keeper.settings.parameters.parameter_set import Parameters, is_optional
 
 def to_json(value: Any) -> Any:
     """Return a value as dictionaries, lists, numbers and text."""
+    if value is None:
+        return None
     if dataclasses.is_dataclass(value):
         return {
             f.name: to_json(getattr(value, f.name)) for f in dataclasses.fields(value) if f.init
@@ -48,15 +50,11 @@ def differences(old: Any, new: Any, name: str = "") -> Iterator[tuple[str, Any, 
         for at in range(max(len(old), len(new))):
             before, after = (row[at] if at < len(row) else None for row in (old, new))
             if before is None or after is None:
-                yield f"{name}[{at}]", _to_json_or_none(before), _to_json_or_none(after)
+                yield f"{name}[{at}]", to_json(before), to_json(after)
             else:
                 yield from differences(before, after, f"{name}[{at}]")
     elif old != new:
         yield name, to_json(old), to_json(new)
-
-
-def _to_json_or_none(row: Any) -> Any:
-    return None if row is None else to_json(row)
 
 
 def _symbol_or_hex(raw: bytes) -> str:

@@ -44,8 +44,6 @@ class AaveReserve:
         decimals: of the token.
         threshold_ppm, bonus_ppm: the liquidation threshold and bonus outside of an eMode.
         fee_ppm: the protocol's share of the bonus.
-        reserve_id: its reserve id.
-        a_token: its aToken.
         blocked_reason: why it cannot be repaid or seized now, or an empty text.
         cash: the available liquidity.
         flash_loans_enabled: whether flash loans are enabled.

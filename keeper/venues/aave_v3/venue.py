@@ -419,11 +419,9 @@ class AaveVenue(IndexedVenue):
         if self._sales is None:
             return None
         first, *sales = steps
-        user, debt, collateral = (
-            user_of(first),
-            bytes_arg(first, "market"),
-            bytes_arg(first, "collateral"),
-        )
+        user = user_of(first)
+        debt = bytes_arg(first, "market")
+        collateral = bytes_arg(first, "collateral")
         borrower = self._borrowers.get(user)
         if borrower is None or self._head is None:
             raise ValueError(f"step {first.id!r} does not liquidate a borrower of the view")

@@ -111,7 +111,7 @@ class ExchangeMarket:
     @property
     def symbol(self) -> str:
         """The symbol of a position in it, as ccxt writes it."""
-        return f"{self.base}/{self.settle}:{self.settle}" + f"-{self.expiry}" * bool(self.expiry)
+        return f"{self.base}/{self.settle}:{self.settle}-{self.expiry}".removesuffix("-")
 
     @property
     def multiple(self) -> int:
@@ -273,6 +273,7 @@ class Exchange(ABC):
 
     api: ClassVar[ExchangeApi]
     deposit_wallet: ClassVar[str]
+    spot_id: ClassVar[str] = "{}USDT"
     trading: TransferReader
     limits_by_liquidation: ClassVar[bool] = False
     """Whether an order is refused if its limit lies beyond the position's liquidation price."""
@@ -296,10 +297,6 @@ class Exchange(ABC):
     @abstractmethod
     async def deposits(self) -> Mapping[str, Decimal]:
         """Read the free balances of the deposit wallet, by currency."""
-
-    @abstractmethod
-    async def spot_market(self, coin: str) -> ExchangeMarket:
-        """Return the market in which a coin is sold for USDT."""
 
     @abstractmethod
     async def filled(self, market: str, client_id: str, *, spot: bool) -> Decimal | None:
@@ -473,6 +470,11 @@ class Exchange(ABC):
     def doubt(self, *prefixes: str) -> None:
         """Have the facts whose names start with a prefix read again soon."""
         self._doubted.update(name for name in self._facts if name.startswith(prefixes))
+
+    async def spot_market(self, coin: str) -> ExchangeMarket:
+        """Return the market in which a coin is sold for USDT."""
+        market = ExchangeMarket(self.spot_id.format(coin), coin, "USDT", spot=True)
+        return await self.kept(f"market spot {coin}", MARKETS_S, partial(self._read_market, market))
 
     async def perp_market(self, symbol: str) -> ExchangeMarket:
         """Return the market of a position, also of one that was closed before the first reading.

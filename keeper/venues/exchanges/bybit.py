@@ -152,7 +152,7 @@ class Bybit(base.Exchange):
         if not expiry:
             return coin + ("USDT" if currency == "USDT" else "PERP")
         day = f"{datetime.strptime(expiry + 'Z', '%y%m%d%z'):%d%b%y}".upper()
-        return f"{coin}{'USDT' * (currency == 'USDT')}-{day}"
+        return f"{coin}USDT-{day}" if currency == "USDT" else f"{coin}-{day}"
 
     async def _position(self, row: Mapping[str, Any]) -> LinearPosition:
         name = _BASE.fullmatch(row["symbol"])
@@ -271,11 +271,6 @@ class Bybit(base.Exchange):
         with parsing(self.venue):
             rows = answer["result"]["balance"]
             return {row["coin"]: number(row["transferBalance"]) for row in rows}
-
-    async def spot_market(self, coin: str) -> ExchangeMarket:
-        """Return the market in which a coin is sold for USDT."""
-        read = partial(self._read_market, ExchangeMarket(f"{coin}USDT", coin, "USDT", spot=True))
-        return await self.kept(f"market spot {coin}", base.MARKETS_S, read)
 
     async def sale_quote(
         self, market: ExchangeMarket, price: Decimal

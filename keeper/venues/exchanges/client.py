@@ -83,7 +83,6 @@ class ExchangeClient:
 
     Args:
         venue: the name that accounts and errors get.
-        api: the exchange's description.
         key: `api_key`, `secret`, and for OKX `password`.
         url: replaces scheme and host of all of the exchange's URLs.
         clock: returns unix seconds.

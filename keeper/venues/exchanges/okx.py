@@ -118,6 +118,7 @@ class Okx(base.Exchange):
         separate_limits=(_CANCEL, _PRECHECK, _OWN_MARKETS), deadline_header="expTime",
     )  # fmt: skip
     deposit_wallet = "funding"
+    spot_id = "{}-USDT"
 
     def __init__(self, client: ExchangeClient) -> None:
         super().__init__(client)
@@ -302,11 +303,6 @@ class Okx(base.Exchange):
             rows = await self._rows("privateGetAssetBalances")
             return {row["ccy"]: number(row["availBal"]) for row in rows}
 
-    async def spot_market(self, coin: str) -> ExchangeMarket:
-        """Return the market in which a coin is sold for USDT."""
-        read = partial(self._read_market, ExchangeMarket(f"{coin}-USDT", coin, "USDT", spot=True))
-        return await self.kept(f"market spot {coin}", base.MARKETS_S, read)
-
     async def filled(self, market: str, client_id: str, *, spot: bool) -> Decimal | None:
         """Return the contracts that an order has filled; None while it is unknown or open."""
         try:
@@ -380,7 +376,8 @@ class Okx(base.Exchange):
 
     def transfer(self, currency: str, amount: str, *, to_margin: bool) -> Call:
         """Return the request that moves funds between the funding and the trading wallet."""
-        origin, destination = (_FUNDING_WALLET, _TRADING_WALLET)[:: 1 if to_margin else -1]
+        wallets = _FUNDING_WALLET, _TRADING_WALLET
+        origin, destination = wallets if to_margin else reversed(wallets)
         fields = {"ccy": currency, "amt": amount, "from": origin, "to": destination, "type": "0"}
         return "privatePostAssetTransfer", fields | {"clientId": uuid.uuid4().hex}
 

@@ -488,11 +488,9 @@ class IndexedVenue(ABC):
 
     def left(self, limit: int) -> tuple[list[LeftPosition], int]:
         """Return the largest liquidatable positions with their reasons, and the number of all."""
-        health, profit, rows = (
-            self.scores.latest.health,
-            self.scores.latest.profit,
-            self._selector.liquidatable,
-        )
+        health = self.scores.latest.health
+        profit = self.scores.latest.profit
+        rows = self._selector.liquidatable
         rows, positions = rows[health[rows] < 1], []
         for row in top_rows(rows, profit, limit):
             key = self.book.keys[row]

@@ -153,10 +153,8 @@ class PositionBook:
         if self._offset is not None:
             columns += np.repeat([self._offset(key) for key, _ in positions], counts)
         start, self._used = self._used, self._used + len(legs)
-        self._cell, self._column = (
-            with_capacity(self._cell, self._used),
-            with_capacity(self._column, self._used),
-        )
+        self._cell = with_capacity(self._cell, self._used)
+        self._column = with_capacity(self._column, self._used)
         self._amount = with_capacity(self._amount, self._used)
         self._table["first"][rows] = start + np.cumsum(counts) - counts
         self._cell[start : self._used] = 2 + 2 * np.repeat(rows, counts) + (columns & 1)
@@ -185,11 +183,9 @@ class PositionBook:
         live = self._cell[: self._used] > 0
         before = np.concatenate(([0], np.cumsum(live)))
         self._table["first"] = before[self._table["first"]]
-        self._cell, self._column, self._amount = (
-            self._cell[: self._used][live],
-            self._column[: self._used][live],
-            self._amount[: self._used][live],
-        )
+        self._cell = self._cell[: self._used][live]
+        self._column = self._column[: self._used][live]
+        self._amount = self._amount[: self._used][live]
         self._used, self._replaced = len(self._cell), 0
 
     def sums(self) -> dict[int, float]:
@@ -251,10 +247,8 @@ class PositionBook:
 
         total = sums(dollars)
         collateral, debt = total[::2], total[1::2]
-        weighted_collateral, reward = (
-            sums(dollars * table[1][column])[::2],
-            sums(dollars * table[2][column])[::2],
-        )
+        weighted_collateral = sums(dollars * table[1][column])[::2]
+        reward = sums(dollars * table[2][column])[::2]
         with np.errstate(all="ignore"):
             health = np.where(debt == 0, np.inf, weighted_collateral / debt)
             bonus = np.where(collateral > 0, reward / collateral, 0.0)

@@ -134,10 +134,8 @@ class MorphoMarket:
             return [f"there is no price of {metadata.symbol(market.loan)}"] * len(owners)
         pool = calls.decode_market_state((totals, price, rate), block_time_s)
         self._totals = totals
-        loan_decimals, decimals = (
-            metadata.decimals(market.loan),
-            metadata.decimals(market.collateral),
-        )
+        loan_decimals = metadata.decimals(market.loan)
+        decimals = metadata.decimals(market.collateral)
         collateral_usd = pool.price * 10**decimals * usd // (calls.PRICE_SCALE * 10**loan_decimals)
         positions: list[Position | str] = []
         rows = iter(outputs[_SHARED_READS:])

@@ -277,10 +277,8 @@ class MorphoVenue(IndexedVenue):
                 continue
             params, text = market.params, self._tokens.symbol
             names = symbol(f"{text(params.collateral)}@{key[:4].hex()}"), symbol(text(params.loan))
-            position, assets = (
-                MorphoPosition(legs[_DEBT], legs[_COLLATERAL]),
-                self._table.assets(market),
-            )
+            position = MorphoPosition(legs[_DEBT], legs[_COLLATERAL])
+            assets = self._table.assets(market)
             borrowers.append(_Borrower(key, market, market.pool, position, names, assets))
         return borrowers
 

@@ -51,7 +51,6 @@ class PerpMarket:
     """One market of one deployment.
 
     Args:
-        chain: the deployment's chain.
         clearing: the address of ClearingHouse.
         balance: the address of AccountBalance.
         config: the address of ClearingHouseConfig.
@@ -250,10 +249,8 @@ def find_liquidation(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation
     for log in logs:
         if log.address == market.clearing and log.topics[:1] == (POSITION_LIQUIDATED,):
             fields = [int.from_bytes(log.data[at : at + 32], "big") for at in range(0, 96, 32)]
-            notional, size, penalty = (
-                fields[0] // UNITS_PER_UUSD,
-                fields[1],
-                fields[2] // UNITS_PER_UUSD,
-            )
+            notional = fields[0] // UNITS_PER_UUSD
+            size = fields[1]
+            penalty = fields[2] // UNITS_PER_UUSD
             return PerpLiquidation(log.topics[1][12:], notional, size, penalty)
     return None

@@ -99,10 +99,8 @@ class PerpVenue:
             reads += perp_v2.account_reads(market, user)
         responses = await outputs(self.chain, reads, at)
         self._native_price = perp_v2.decode_feed_price(responses[0], head.timestamp)
-        mark, ratios = (
-            perp_v2.decode_mark_price(responses[1]),
-            perp_v2.decode_ratios(responses[2:count]),
-        )
+        mark = perp_v2.decode_mark_price(responses[1])
+        ratios = perp_v2.decode_ratios(responses[2:count])
         rows, tasks = [], []
         self._sizes.clear()
         self.refused = ""

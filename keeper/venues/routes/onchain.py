@@ -144,15 +144,11 @@ class UnwrapRoute:
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
         """Return the redemption of the whole balance, and the sale after it."""
         if self.is_vault:
-            data, at = (
-                calldata("redeem(uint256,address,address)", 0, sandbox, sandbox),
-                _SELECTOR_BYTES,
-            )
+            data = calldata("redeem(uint256,address,address)", 0, sandbox, sandbox)
+            at = _SELECTOR_BYTES
         else:
-            data, at = (
-                calldata("withdrawTo(address,uint256)", sandbox, 0),
-                _SELECTOR_BYTES + _WORD_BYTES,
-            )
+            data = calldata("withdrawTo(address,uint256)", sandbox, 0)
+            at = _SELECTOR_BYTES + _WORD_BYTES
         rest = [] if self.then is None else await self.then.swaps(0, sandbox, sender)
         return [Swap(self.token, self.token, data, at), *rest]
 

@@ -44,10 +44,8 @@ def test_no_option_name_or_summary_is_truncated_at_80_columns():
 
 def test_a_mistyped_command_gets_a_suggestion():
     done = CliRunner().invoke(main.app, ["Gaurd"])
-    assert (done.exit_code, done.stderr.splitlines()[-1]) == (
-        2,
-        "Error: No such command 'Gaurd'. Did you mean 'guard'?",
-    )
+    assert done.exit_code == 2
+    assert done.stderr.splitlines()[-1] == "Error: No such command 'Gaurd'. Did you mean 'guard'?"
 
 
 def test_a_suggestion_names_the_whole_path():

@@ -166,10 +166,8 @@ def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
     margin, (account,) = fixture.snapshots.sealed.margins[dashboard.trader(0)], portfolio.accounts
     fixture.store.close()
     assert account.size_of("ETH") == 4
-    assert (account.equity * 10**6, round(account.maintenance * 10**6)) == (
-        margin.equity,
-        margin.mmr,
-    )
+    assert account.equity * 10**6 == margin.equity
+    assert round(account.maintenance * 10**6) == margin.mmr
     assert 0 < account.distance < 1
 
 

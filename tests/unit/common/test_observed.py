@@ -111,4 +111,3 @@ def test_a_stored_time_becomes_an_age_and_none_is_in_the_future():
     past, future = clock.instant_of(clock.unix() - 50), clock.instant_of(clock.unix() + 600)
     clock.elapsed_s += 5
     assert (clock.age_s(past), clock.age_s(future)) == (55, 5)
-    assert clock.unix_of(past) == clock.start_s - 50

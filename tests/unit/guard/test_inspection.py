@@ -60,9 +60,7 @@ async def test_an_origin_that_hangs_delays_a_command_by_five_seconds(autojump_cl
         await trio.sleep_forever()
 
     task = SimpleNamespace(state=TaskState.SENT, request=SimpleNamespace(chain=AWAY), attempts=())
-    ledger, chain = (
-        SimpleNamespace(task=lambda key: task, gas=None),
-        SimpleNamespace(receipts=receipts),
-    )
+    ledger = SimpleNamespace(task=lambda key: task, gas=None)
+    chain = SimpleNamespace(receipts=receipts)
     assert await ReadOnlyExecutor(ledger, {AWAY: chain}).find_task(b"key") is task
     assert trio.current_time() == 5

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from keeper.common.storage.store import Store
-from keeper.node.policy_runtime.price_store import PriceStore
+from keeper.node.policy_runtime.instance import PriceStore
 from policies.api import Kind, MarketView, Ready
 from policies.closer import Closer, CloserConfig
 from policies.filling import Filling

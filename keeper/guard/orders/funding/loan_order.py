@@ -1,30 +1,35 @@
 """Join a protection order with the prices of its loan at one reading."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from keeper.chain.port import Call
 from keeper.chain.reads import head_since
+from keeper.common.abi import calldata
 from keeper.common.amounts import approx_dollars
 from keeper.common.units import PPM, USD
 from keeper.guard.loans import funding
-from keeper.guard.loans.liquidity import Liquidity
-from keeper.guard.orders.funding.flash_loans import measure_cash, read_cash
+from keeper.guard.loans.funding import units_to_repay
+from keeper.guard.loans.liquidity import Liquidity, read_liquidity
 from keeper.guard.orders.funding.swaps import NO_PRICE
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
 from keeper.guard.orders.model import (
     PRICE_SCALE,
     UNLIMITED,
+    ZERO,
     OrderAction,
     ProtectionOrder,
     Source,
 )
 from keeper.guard.rescue import GuardedAccount
+from keeper.venues.aave_v3.calls import FLASH_LOANS, first_word
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader, CachingReader
 from keeper.venues.loans.aave_v3 import AaveMarket
 from keeper.venues.loans.market import LendingMarket
 from keeper.venues.loans.position import Position, TokenPosition, find_token
+from keeper.venues.tokens import balance_read
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +37,6 @@ class LoanOrder:
     """A protection order and its loan at one reading.
 
     Args:
-        watched, view: the order.
-        market, position: the loan.
         token: the price of what the order repays or supplies; None if the loan has no such part.
         unusable: why the order cannot be used, apart from its rehearsal.
         room, room_text: the asset units that the venue accepts as collateral, and a clause on that.
@@ -180,3 +183,37 @@ def loan_order(
     if sold and position.debts:
         unusable = unusable or position.withdrawal_blocker(sold.symbol)
     return LoanOrder(watched, view, market, position, token, unusable)
+
+
+async def read_cash(market: AaveMarket, debt: TokenPosition, reader: BlockReader) -> FlashCash:
+    """Read the lenders' cash. A pool whose cash is unknown is taken to have enough.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    pool, free = _cash(await reader(_reads(market, debt)), has_morpho=bool(market.morpho))
+    lenders = "the pool or Morpho Blue" if market.morpho else "the pool"
+    cash = approx_dollars(debt.value_of(min(max(pool, free), debt.amount)))
+    shortage = f"{lenders} has only {cash} of {debt.symbol} in cash for a sale's flash loan"
+    return FlashCash(units_to_repay(debt, debt.value), pool, free, market.morpho or ZERO, shortage)
+
+
+async def measure_cash(market: AaveMarket, debt: TokenPosition, reader: BlockReader) -> Liquidity:
+    """Measure the largest flash loan, or raise `RemoteFault`."""
+    cash, loss = partial(_cash, has_morpho=bool(market.morpho)), "its flash lenders have less cash"
+    return await read_liquidity(loss, _reads(market, debt), lambda row: max(cash(row)), reader)
+
+
+def _reads(market: AaveMarket, debt: TokenPosition) -> list[Call]:
+    free = [balance_read(debt.token, market.morpho)] if market.morpho else []
+    configuration = Call(market.contract, calldata("getConfiguration(address)", debt.token))
+    return [configuration, *market.cash_reads(debt.token), *free]
+
+
+def _cash(outputs: Sequence[bytes], *, has_morpho: bool) -> tuple[int, int]:
+    """Return the cash of the pool and of Morpho Blue. A reserve without flash loans has none."""
+    configuration, *outputs = outputs
+    of_pool, free = (outputs[:-1], first_word(outputs[-1])) if has_morpho else (outputs, 0)
+    if configuration and not first_word(configuration) & FLASH_LOANS:
+        return 0, free
+    return min(map(first_word, filter(None, of_pool)), default=UNLIMITED), free

@@ -98,10 +98,8 @@ async def search(
     premium_ppm = 100 * quoted_amount(premium_bps) if is_sale else 0
     dex = replace(market.dex, is_router02=bool(is_router02))
     hubs = tuple(filter(None, (wrapped[12:32], known.tokens(dex.chain).get("USDC"))))
-    sales, tokens = (
-        Sales(dex, hubs, timeout_s=ROUTE_TIMEOUT_S),
-        (order.terms.funds.asset, order.token),
-    )
+    sales = Sales(dex, hubs, timeout_s=ROUTE_TIMEOUT_S)
+    tokens = (order.terms.funds.asset, order.token)
     sizes = sorted({largest // divisor for divisor in _SIZE_DIVISORS} - {0})
     offers: list[tuple[int, int, Route]] = []
 

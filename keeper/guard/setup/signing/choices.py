@@ -113,7 +113,7 @@ class PlanEditor:
         try:
             return plan_orders(intent, first.facts, self.renew)
         except ConfigError as error:
-            remedy = f"; {error.remedy}" * (error.where == "--stop-loss")
+            remedy = f"; {error.remedy}" if error.where == "--stop-loss" else ""
             raise ValueError(error.what + remedy) from error
 
     def _for_all(self, chosen: LoanIntent, before: Choices, choices: Choices) -> LoanIntent:

@@ -69,7 +69,7 @@ def form_of(first: OrderPlan, plan: OrderPlan, ticked: Collection[str] | None) -
     def note(funds: OwnerFunds) -> str:
         if funds in used and ticked is not None and funds_id(funds) not in ticked:
             return "Still used: bridged funds arrive here."
-        return "Anyone can send you shares. Is this your vault?" * funds.may_be_gift
+        return "Anyone can send you shares. Is this your vault?" if funds.may_be_gift else ""
 
     totals = {
         one.funds.asset.value_of(one.order.terms.limits.total) // USD
@@ -89,7 +89,7 @@ def form_of(first: OrderPlan, plan: OrderPlan, ticked: Collection[str] | None) -
             }
             for funds in offered_funds(first)
         ],
-        "total": f"{'≤' * (len(totals) > 1)}{max(totals):,}" if totals else "",
+        "total": f"{'≤' if len(totals) > 1 else ''}{max(totals):,}" if totals else "",
     }
 
 
@@ -130,8 +130,9 @@ def _stop_control(position: Position, sold: TokenPosition | None) -> dict[str, A
     suggested = (low + (high - low) / 3) // step * step
     if low > high or stop_loss_problem(suggested, position, sold)[0]:
         return None
+    names_token = len(position.collaterals) > 1 or now < 1
     return {
-        "label": "Stop loss" + f" on {sold.symbol}" * (len(position.collaterals) > 1 or now < 1),
+        "label": f"Stop loss on {sold.symbol}" if names_token else "Stop loss",
         "unit": debt.symbol,
         "suggested": number_text(suggested),
         "range": {"min": f"{low:f}", "max": f"{high:f}", "step": f"{step:f}"},

@@ -86,7 +86,7 @@ async def grant_orders(guard: GuardContext, plan: OrderPlan, wallet: Wallet) -> 
             unpaid = [replace(request, text=request.text + advice) for request in unpaid]
             for request in unpaid:
                 text = f"warning: the keeper's account {to_checksum_address(guard.address)} needs"
-                text += f" gas{', also to publish the orders' * bool(published)}. {request.text}"
+                text += f" gas{', also to publish the orders' if published else ''}. {request.text}"
                 session.report(text)
             if unpaid and postponed:  # the cancellations do not wait for the keeper's gas
                 if not await cancel():

@@ -62,7 +62,7 @@ def plan_page(
         ("All orders", _general_terms(signer)),
     ]
     return WalletPage(
-        "Protect your position" + "s" * (len(plan.facts.loans) > 1),
+        "Protect your positions" if len(plan.facts.loans) > 1 else "Protect your position",
         _risks(orders),
         [(title, rows) for title, rows in sections if rows],
         requests,
@@ -78,7 +78,7 @@ def _swaps(planned: PlannedOrder) -> bool:
 
 def _risks(orders: Sequence[PlannedOrder]) -> str:
     cost = approx_dollars(sum(map(text.max_cost, orders)))
-    lag = " A lagging oracle can add more." * any(map(_swaps, orders))
+    lag = " A lagging oracle can add more." if any(map(_swaps, orders)) else ""
     return (
         f"Fees and slippage cost at most {cost}, plus gas.{lag}\n"
         "The contract has not been audited. A fault could lose what you approve."

@@ -150,10 +150,8 @@ class OwnerRequests:
         """Return the requests for an allowance that covers all orders that share it."""
         order, funds, amounts = planned.order, planned.funds, defaultdict[object, int](int)
         for one in sharing:
-            standing, price = (
-                await self.standing(SignedProtectOrder(one)),
-                one.terms.funds.min_share_price,
-            )
+            standing = await self.standing(SignedProtectOrder(one))
+            price = one.terms.funds.min_share_price
             left = 0 if standing.problem in ENDED else standing.total_left
             units = round_up(ceil_div(left * PRICE_SCALE, price)) if price else left
             # A loan's orders to add a token and to sell it are alternatives.
@@ -169,10 +167,11 @@ class OwnerRequests:
             what += " of your deposit at Aave"
         text = f"let Protect take at most {what} for your orders."
         if _is_authorization(order):
-            needed, text = 1, (
+            needed = 1
+            text = (
                 "authorize Protect at Morpho. Morpho has no smaller permission than one for all"
                 " your positions; Protect uses it only for your orders."
-            )  # fmt: skip
+            )
         call, allowance = calls.approval_call(order, needed), _allowance_read(order)
         effect = _Effect(
             [allowance],

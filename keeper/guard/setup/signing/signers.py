@@ -78,11 +78,10 @@ async def validate_plan(guard: GuardContext, plan: OrderPlan) -> None:
     if texts and pays and not (plan.standing or only_ends):
         found = "; ".join(f"{name}: {text}" for name, text in plan.funds_rows())
         proposal = await payer_proposal(guard, facts)
+        payer = f"use the funds of this wallet's owner with {proposal}, " if proposal else ""
         raise ConfigError(
-            f"the address has no funds that an order can use{f' ({found})' * bool(found)}",
+            f"the address has no funds that an order can use{f' ({found})' if found else ''}",
             where="ADDRESS",
-            remedy=f"use the funds of this wallet's owner with {proposal}, "
-            * bool(proposal)
-            + "name a token that it will hold, as in --funds base:USDC, or allow a sale of"
-            " collateral with --sell",
+            remedy=f"{payer}name a token that it will hold, as in --funds base:USDC, or allow a"
+            " sale of collateral with --sell",
         )

@@ -85,10 +85,8 @@ class Burned:
         chains = {HOME: None, AWAY: SimpleNamespace(receipt=receipt)}
         balances = Balances(chains, KEEPER, ManualClock(0))
         routes = RouteQuotes([MemoryBridge()] if bridges is None else bridges, balances, fetch)
-        self.tracker, submit = (
-            RescueTracker(executor, balances, routes, fetch),
-            executor.submit_together,
-        )
+        self.tracker = RescueTracker(executor, balances, routes, fetch)
+        submit = executor.submit_together
         self.rescue = REPAY.changed(
             method=RescueMethod.TRANSFER, crossing=CROSSING, bridge=BRIDGE,
             sends=(BridgeCall(AWAY, BRIDGE, b""),),

@@ -65,10 +65,8 @@ def down_until(end_s, failure=MessageOutcome.FAILED):
 async def test_a_failing_receiver_neither_delays_nor_duplicates_messages_to_others(
     autojump_clock, running
 ):
-    outcomes, metrics = (
-        {"good://": MessageOutcome.ACCEPTED, "dead://": MessageOutcome.FAILED},
-        Metrics(),
-    )
+    outcomes = {"good://": MessageOutcome.ACCEPTED, "dead://": MessageOutcome.FAILED}
+    metrics = Metrics()
     changes = [AlertRaised(alert) for alert in (DISK, GAS, CHAIN)]
     async with running(lambda url, _: outcomes[url], tuple(outcomes), metrics) as (sender, tried):
         for change in changes:

@@ -8,8 +8,7 @@ from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.conditions import alerts_of, readiness
-from keeper.node.monitoring.overdue import MAX_CAUSES, OverdueWork
-from keeper.node.monitoring.overdue_causes import StoredCauses
+from keeper.node.monitoring.overdue import MAX_CAUSES, OverdueWork, StoredCauses
 from tests.support.manual_clock import ManualClock
 
 REFUSED = PendingWork("withdrawal", 1, "a", 300, "breaker: too much outflow", b"\xaa" * 32)

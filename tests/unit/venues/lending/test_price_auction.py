@@ -35,10 +35,8 @@ def raw(event: object) -> bytes:
 def test_an_update_is_the_median_of_its_report() -> None:
     price_update = decode_price_update(raw(update(FEED, [7, 1, 9, 5])), FEEDS)
     assert price_update is not None
-    assert (price_update.tx_hash, dict(price_update.answers)) == (
-        b"\x11" * 32,
-        {next(iter(FEEDS)): 7},
-    )
+    assert price_update.tx_hash == b"\x11" * 32
+    assert dict(price_update.answers) == {next(iter(FEEDS)): 7}
 
 
 def changed(**sent: object) -> dict[str, object]:

@@ -105,10 +105,8 @@ async def test_a_venue_sells_a_vault_share_in_the_sandbox(reader):
 async def test_a_source_that_hangs_is_reported_after_three_seconds_until_it_answers(autojump_clock):
     sales = Sales(DEX)
     assert await sales.call_plugin("slow", trio.sleep_forever) is None
-    assert (trio.current_time(), sales.problems) == (
-        3,
-        {"route slow": "it did not answer within 3 s"},
-    )
+    assert trio.current_time() == 3
+    assert sales.problems == {"route slow": "it did not answer within 3 s"}
     await sales.call_plugin("slow", trio.lowlevel.checkpoint)
     assert sales.problems == {}
 
