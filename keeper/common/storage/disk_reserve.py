@@ -33,17 +33,16 @@ def fill(folder: Path) -> str:
     return ""
 
 
-def adjust(folder: Path) -> None:
-    """Release a part of a folder's reserve on a full disk, and refill it once there is space."""
+def adjust(path: Path) -> None:
+    """Release a part of a reserve on a full disk, and refill it once there is space."""
     with suppress(OSError):
-        path = folder / NAME
         size = path.stat().st_size
-        if _free_bytes(folder) < STEP:
+        if _free_bytes(path) < STEP:
             os.truncate(path, max(0, size - STEP))
         elif size < SIZE:
-            fill(folder)
+            fill(path.parent)
 
 
-def _free_bytes(folder: Path) -> int:
-    disk = os.statvfs(folder)
+def _free_bytes(path: Path) -> int:
+    disk = os.statvfs(path)
     return disk.f_bavail * disk.f_frsize

@@ -64,7 +64,8 @@ class Store:
         self.path = str(path)
         self._lock = threading.RLock()
         self._read_only = read_only
-        self._folder = None if self.path in ("", ":memory:") or read_only else Path(path).parent
+        writes_file = self.path not in ("", ":memory:") and not read_only
+        self._reserve = Path(path).with_name(disk_reserve.NAME) if writes_file else None
         self._free_space()
         self._holds_write_lock = False
         self._idle_level: _SyncLevel | None = None
@@ -96,8 +97,8 @@ class Store:
 
     def _free_space(self) -> None:
         """Fit the file that reserves space beside the database to the disk's free space."""
-        if self._folder is not None:
-            disk_reserve.adjust(self._folder)
+        if self._reserve is not None:
+            disk_reserve.adjust(self._reserve)
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
@@ -185,7 +186,7 @@ class Store:
             StoreBlockedError: the copy cannot be written, so nothing may be migrated.
         """
         target = Path(f"{self.path}.before-{__version__}")
-        if self._folder is None or target.exists():
+        if self._reserve is None or target.exists():
             return
         partial = target.with_name(f"{target.name}.partial")
         try:
