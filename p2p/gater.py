@@ -141,7 +141,7 @@ class Gate:
         """False while the node recovers its index, so that an unknown peer may be a keeper."""
         self._awaits_committee = False
         """Whether no committee is known. Other founders may see their bonds become final first."""
-        self.inbox = FairInbox(limits, self._inbox_dropped)
+        self.inbox = FairInbox(limits, self.count_overflow)
         self._traffic: dict[bytes, PeerTraffic] = {}
         self._followers: set[bytes] = set()
         """The connected ones."""
@@ -399,9 +399,6 @@ class Gate:
 
     def count_overflow(self, peer: bytes) -> None:
         """Count an outbound frame that was dropped from a full queue, without a penalty."""
-        self.report(peer, Ignore(Reason.QUEUE_FULL))
-
-    def _inbox_dropped(self, peer: bytes) -> None:
         self.report(peer, Ignore(Reason.QUEUE_FULL))
 
     # counters

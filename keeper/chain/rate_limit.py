@@ -90,11 +90,8 @@ _MAX_SLEEP_S = 0.5
 @contextmanager
 def priority(level: Priority) -> Iterator[None]:
     """Give this priority to all RPC requests inside the block."""
-    token = _priority.set(level)
-    try:
+    with _priority.set(level):
         yield
-    finally:
-        _priority.reset(token)
 
 
 def current_priority(default: Priority = Priority.LIQUIDATION) -> Priority:

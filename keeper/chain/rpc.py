@@ -123,13 +123,6 @@ class Rpc(Protocol):
         """Close open connections."""
 
 
-class Poke(Protocol):
-    """A callback that triggers an immediate poll."""
-
-    def __call__(self) -> None:
-        """Trigger the poll."""
-
-
 def endpoint_down(endpoint: str, detail: str) -> RemoteFault:
     """Return the fault of an endpoint that does not answer."""
     return RemoteFault(endpoint, Reason.ENDPOINT_DOWN, detail)

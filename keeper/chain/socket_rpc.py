@@ -25,7 +25,7 @@ import trio_websocket
 
 from keeper.chain import rpc
 from keeper.chain.provider_limits import NEEDS_COOLDOWN
-from keeper.chain.rpc import Poke, Request
+from keeper.chain.rpc import Request
 from keeper.common import endpoint_url
 from keeper.common.endpoint_url import EndpointUrl
 from keeper.common.errors import ConfigError, RemoteFault
@@ -368,7 +368,7 @@ class SocketRpc:
                     await self.call("eth_unsubscribe", [key])
         raise self._lost()
 
-    async def follow_heads(self, poke: Poke) -> None:
+    async def follow_heads(self, poke: Callable[[], None]) -> None:
         """Call `poke` at every new head, across reconnects; return if that is not supported."""
         while True:
             await self._connected.wait()

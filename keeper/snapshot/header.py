@@ -79,7 +79,7 @@ def header_values(header: SnapshotHeader) -> tuple[int | bytes, ...]:
         header.tick,
         header.previous,
         header.parameters,
-        cut_hash(header.cut),
+        keccak(cut_bytes(header.cut)),
         header.price_root,
         header.state_root,
         header.watch_root,
@@ -89,11 +89,6 @@ def header_values(header: SnapshotHeader) -> tuple[int | bytes, ...]:
         header.totals.mmr,
         header.totals.accounts,
     )
-
-
-def cut_hash(cut: tuple[CutBlock, ...]) -> bytes:
-    """Return the hash of the block references in chain order."""
-    return keccak(cut_bytes(cut))
 
 
 def cut_bytes(cut: tuple[CutBlock, ...]) -> bytes:

@@ -91,11 +91,6 @@ class Consensus:
         return self.state.chain
 
     @property
-    def closed_at(self) -> int | None:
-        """Return the epoch's last view, once it has ended."""
-        return self.state.closed_at
-
-    @property
     def may_vote(self) -> bool:
         """Return whether this keeper signs at present."""
         return self.state.may_vote

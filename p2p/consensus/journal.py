@@ -104,22 +104,19 @@ class Journal:
             " WHERE epoch = ? AND view = ? ORDER BY id",
             (epoch, view),
         )
-        return tuple(_entry(row) for row in rows)
+        return tuple(
+            JournalEntry(view, at_ms, event, tuple(members), detail)
+            for view, at_ms, event, members, detail in rows
+        )
 
     def last(self) -> tuple[int, int] | None:
         """Return the newest (epoch, view) with a note."""
         rows = self._store.read(
             "SELECT epoch, view FROM agreement_journal ORDER BY epoch DESC, view DESC LIMIT 1"
         )
-        return (int(str(rows[0][0])), int(str(rows[0][1]))) if rows else None
+        return (rows[0][0], rows[0][1]) if rows else None
 
 
 def _committee(raw: object) -> Committee:
     network, epoch, members, parameters = msgpack.unpackb(raw)
     return Committee(network, epoch, tuple(Member(*member) for member in members), parameters)
-
-
-def _entry(row: tuple[object, ...]) -> JournalEntry:
-    view, at_ms, event, members, detail = row
-    raw = members if isinstance(members, bytes) else b""
-    return JournalEntry(int(str(view)), int(str(at_ms)), str(event), tuple(raw), str(detail))

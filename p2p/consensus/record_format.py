@@ -354,11 +354,7 @@ def _final(value: Any) -> Final:
 
 
 def _pack_restored(restored: Restored) -> list[Any]:
-    final = (
-        [restored.final.epoch, restored.final.view, restored.final.digest]
-        if restored.final
-        else None
-    )
+    final = restored.final and [restored.final.epoch, restored.final.view, restored.final.digest]
     messages = [
         _pack_all(restored.votes),
         _pack_all(restored.proposals),

@@ -12,6 +12,7 @@ machine sees only `VoteSigner`; simulations pass it a faster implementation.
 nullify or finalize.
 """
 
+from dataclasses import replace
 from functools import lru_cache
 from typing import Protocol
 
@@ -69,12 +70,7 @@ class EcdsaSigner(Ecdsa):
 
     def __init__(self, secret: bytes) -> None:
         self._key = PrivateKey(secret)
-        self._address = _address(self._key.public_key)
-
-    @property
-    def address(self) -> bytes:
-        """Return the keeper's address, 20 bytes."""
-        return self._address
+        self.address = _address(self._key.public_key)
 
     def sign(self, digest: bytes) -> bytes:
         """Return a deterministic (RFC 6979) compact signature."""
@@ -83,7 +79,7 @@ class EcdsaSigner(Ecdsa):
         return raw[:32] + s.to_bytes(32, "big")
 
     def __repr__(self) -> str:
-        return f"EcdsaSigner(0x{self._address.hex()})"
+        return f"EcdsaSigner(0x{self.address.hex()})"
 
 
 def _address(key: PublicKey) -> bytes:
@@ -176,16 +172,7 @@ def sign_observation(
     draft = SignedObservation(
         committee.epoch, committee.config, tick, *roots, body=body, signer=index, signature=b""
     )
-    signature = signer.sign(observation_hash(committee.network, draft))
-    return SignedObservation(
-        committee.epoch,
-        committee.config,
-        tick,
-        *roots,
-        body=body,
-        signer=index,
-        signature=signature,
-    )
+    return replace(draft, signature=signer.sign(observation_hash(committee.network, draft)))
 
 
 def verify_observation(

@@ -142,7 +142,10 @@ class StoreLog:
             for record in records:
                 if isinstance(record, Evidence) and not has_space_for(record, self.evidence()):
                     continue
-                connection.execute(*_insert(record))
+                table, row = _row(record)
+                places = ", ".join("?" * len(row))
+                insert = f"INSERT OR IGNORE INTO agreement_{table} VALUES ({places})"  # noqa: S608 - our own table names
+                connection.execute(insert, row)
                 if isinstance(record, Final) and record.view % PRUNE_EVERY == 0:
                     (below,) = connection.execute(_OLDEST_KEPT, (self._history_views,)).fetchone()
                     for statement in _PRUNE:
@@ -161,18 +164,18 @@ class StoreLog:
         body = self.proposal(epoch, final.view, final.digest) if final else None
         return Restored(
             bool(opened),
-            tuple(_vote(raw) for raw in self._encoded_messages("votes", epoch, after)),
-            tuple(_proposal(raw) for raw in self._encoded_messages("proposals", epoch, after + 1)),
-            tuple(
-                _certificate(raw) for raw in self._encoded_messages("certificates", epoch, after)
-            ),
+            self._messages(Vote, "votes", epoch, after),
+            self._messages(Proposal, "proposals", epoch, after + 1),
+            self._messages(Certificate, "certificates", epoch, after),
             final,
             body.tick if body else 0,
         )
 
-    def _encoded_messages(self, table: str, epoch: int, from_view: int) -> list[object]:
+    def _messages[T: Message](
+        self, kind: type[T], table: str, epoch: int, first: int
+    ) -> tuple[T, ...]:
         query = f"SELECT raw FROM agreement_{table} WHERE epoch = ? AND view >= ? ORDER BY view"  # noqa: S608 - `table` is one of our own names
-        return [row[0] for row in self._store.read(query, (epoch, from_view))]
+        return tuple(_read(raw, kind) for (raw,) in self._store.read(query, (epoch, first)))
 
     def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
         """Return a block's body."""
@@ -180,7 +183,7 @@ class StoreLog:
             "SELECT raw FROM agreement_proposals WHERE epoch = ? AND view = ? AND digest = ?",
             (epoch, view, digest),
         )
-        return _proposal(rows[0][0]) if rows else None
+        return _read(rows[0][0], Proposal) if rows else None
 
     def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
         """Return the certificate of a kind for a view."""
@@ -188,7 +191,7 @@ class StoreLog:
             "SELECT raw FROM agreement_certificates WHERE epoch = ? AND view = ? AND kind = ?",
             (epoch, view, int(kind)),
         )
-        return _certificate(rows[0][0]) if rows else None
+        return _read(rows[0][0], Certificate) if rows else None
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
         """Return this keeper's own votes in a view."""
@@ -196,7 +199,7 @@ class StoreLog:
             "SELECT raw FROM agreement_votes WHERE epoch = ? AND view = ? ORDER BY kind",
             (epoch, view),
         )
-        return tuple(_vote(row[0]) for row in rows)
+        return tuple(_read(row[0], Vote) for row in rows)
 
     def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
         """Return final blocks after a view, oldest first."""
@@ -210,7 +213,7 @@ class StoreLog:
     def evidence(self) -> tuple[Evidence, ...]:
         """Return every pair kept, oldest first."""
         rows = self._store.read("SELECT config, first, second FROM agreement_evidence ORDER BY id")
-        return tuple(Evidence(_raw(c), _vote(a), _vote(b)) for c, a, b in rows)
+        return tuple(Evidence(_raw(c), _read(a, Vote), _read(b, Vote)) for c, a, b in rows)
 
 
 def has_space_for(evidence: Evidence, stored: Sequence[Evidence]) -> bool:
@@ -219,35 +222,21 @@ def has_space_for(evidence: Evidence, stored: Sequence[Evidence]) -> bool:
     return sum((pair.config, pair.culprit) == culprit for pair in stored) < MAX_EVIDENCE_PER_MEMBER
 
 
-def _insert(record: Record) -> tuple[str, tuple[object, ...]]:
+def _row(record: Record) -> tuple[str, tuple[object, ...]]:
+    """Return a record's table, and its values there."""
     match record:
         case OpenedLog():
-            return ("INSERT OR IGNORE INTO agreement_opened VALUES (?)", (record.config,))
+            return "opened", (record.config,)
         case Vote():
-            return (
-                "INSERT OR IGNORE INTO agreement_votes VALUES (?, ?, ?, ?)",
-                (record.epoch, record.view, int(record.kind), encode(record)),
-            )
+            return "votes", (record.epoch, record.view, int(record.kind), encode(record))
         case Proposal():
-            return (
-                "INSERT OR IGNORE INTO agreement_proposals VALUES (?, ?, ?, ?)",
-                (record.epoch, record.view, digest_of(record), encode(record)),
-            )
+            return "proposals", (record.epoch, record.view, digest_of(record), encode(record))
         case Certificate():
-            return (
-                "INSERT OR IGNORE INTO agreement_certificates VALUES (?, ?, ?, ?)",
-                (record.epoch, record.view, int(record.kind), encode(record)),
-            )
+            return "certificates", (record.epoch, record.view, int(record.kind), encode(record))
         case Final():
-            return (
-                "INSERT OR IGNORE INTO agreement_finals VALUES (?, ?, ?)",
-                (record.epoch, record.view, record.digest),
-            )
-        case Evidence():
-            return (
-                "INSERT OR IGNORE INTO agreement_evidence (config, first, second) VALUES (?, ?, ?)",
-                (record.config, encode(record.first), encode(record.second)),
-            )
+            return "finals", (record.epoch, record.view, record.digest)
+        case Evidence():  # SQLite numbers the row
+            return "evidence", (None, record.config, encode(record.first), encode(record.second))
 
 
 def _raw(value: object) -> bytes:
@@ -271,15 +260,3 @@ def _read[T: Message](raw: object, kind: type[T]) -> T:
         f"the consensus log is damaged: expected a {kind.__name__}",
         remedy="restore the database from a backup; without the vote log do not sign",
     )
-
-
-def _vote(raw: object) -> Vote:
-    return _read(raw, Vote)
-
-
-def _proposal(raw: object) -> Proposal:
-    return _read(raw, Proposal)
-
-
-def _certificate(raw: object) -> Certificate:
-    return _read(raw, Certificate)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 import trio
 
 from keeper.common.errors import RemoteFault
-from keeper.common.units import Instant
+from keeper.common.timing.clock import CLOCK
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
 from p2p.frost.transcript import CeremonyMessage
 from p2p.port import Network, StreamProtocol
@@ -35,7 +35,7 @@ async def run_ceremony(
             if isinstance(effect, Broadcast):
                 network.broadcast(_PREFIX + effect.message.encode())
 
-    perform(ceremony.start(_now()))
+    perform(ceremony.start(CLOCK.now()))
     while ceremony.deadline is not None:
         if ceremony.missing != awaited and ceremony.outcome is None:
             awaited = ceremony.missing
@@ -54,10 +54,6 @@ async def run_ceremony(
             network.report(item.peer, ACCEPT)
             perform(ceremony.receive(hosts.index(item.peer), message))
         if scope.cancelled_caught:
-            perform(ceremony.tick(_now()))
+            perform(ceremony.tick(CLOCK.now()))
     assert ceremony.outcome is not None
     return ceremony.outcome
-
-
-def _now() -> Instant:
-    return Instant(trio.current_time())

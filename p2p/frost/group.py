@@ -255,10 +255,6 @@ class Secp256k1:
         return result
 
 
-def _encode_ed25519(native: Any) -> bytes:
-    return bytes(native)
-
-
 class Ed25519:
     """libsodium; elements are their 32-byte encodings, in the prime-order subgroup."""
 
@@ -282,12 +278,12 @@ class Ed25519:
         """Return a point of the prime-order subgroup."""
         if len(raw) != 32 or not sodium.crypto_core_ed25519_is_valid_point(bytes(raw)):
             raise ValueError("element is not a point of the subgroup")
-        return Element(bytes(raw), _encode_ed25519, bytes(raw))
+        return Element(bytes(raw), bytes, bytes(raw))
 
     def _element(self, raw: bytes) -> Element:
         if raw == b"\x01" + bytes(31):
             raise ValueError("element is the identity")
-        return Element(raw, _encode_ed25519, raw)
+        return Element(raw, bytes, raw)
 
     def sum(self, elements: Sequence[Element]) -> Element:
         """Return the sum of points."""

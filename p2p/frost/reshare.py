@@ -44,7 +44,9 @@ def reshare(
     weight = lagrange(share.identifier, dealers, group.order)
     coefficients = [group.scale(share.signing_share, weight)]
     coefficients += [random_secret(group, random_bytes) for _ in range(min_signers - 1)]
-    return _deal(share, coefficients, receivers)
+    commitment = tuple(map(group.base_multiply_secret, coefficients))
+    shares = {i: group.polynomial(coefficients, i) for i in receivers}
+    return Dealing(share.identifier, commitment, shares)
 
 
 def accept_reshare(
@@ -80,7 +82,12 @@ def accept_reshare(
         return secret
     total = polynomial.add_all(group, [commitments[i] for i in dealers])
     public = {i: polynomial.evaluate(group, total, i) for i in receivers}
-    key = GroupKey(old.suite, min_signers, old.verifying_key, _non_identity(public))
+    key = GroupKey(
+        old.suite,
+        min_signers,
+        old.verifying_key,
+        make_shares((i, element) for i, element in public.items() if element is not None),
+    )
     return KeyShare(identifier, secret, key)
 
 
@@ -179,16 +186,6 @@ class ReshareParticipant:
         raise TypeError("a reshare participant is never pickled or copied")
 
 
-def _deal(
-    share: KeyShare, coefficients: Sequence[Secret], receivers: Sequence[Identifier]
-) -> Dealing:
-    group = share.group.suite.group
-    commitment = tuple(group.base_multiply_secret(coefficient) for coefficient in coefficients)
-    return Dealing(
-        share.identifier, commitment, {i: group.polynomial(coefficients, i) for i in receivers}
-    )
-
-
 def _sum_checked(
     old: GroupKey,
     identifier: Identifier,
@@ -208,7 +205,3 @@ def _sum_checked(
     if faults or total is None:
         return Blame(tuple(faults))
     return total
-
-
-def _non_identity(public: Mapping[Identifier, Element | None]) -> dict[Identifier, Element]:
-    return make_shares((i, element) for i, element in public.items() if element is not None)

@@ -20,7 +20,7 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.units import Instant
+from keeper.common.timing.clock import CLOCK
 from p2p.frost import messages
 from p2p.frost.signer import (
     Broadcast,
@@ -31,7 +31,7 @@ from p2p.frost.signer import (
     Send,
     ShareRefused,
 )
-from p2p.frost.signlock import SignLock
+from p2p.frost.signlock import SqliteSignLock
 from p2p.frost.suite import Suite
 
 log = structlog.get_logger(__name__)
@@ -75,7 +75,7 @@ class SealService:
         self,
         signer: SealSigner,
         suite: Suite,
-        lock: SignLock,
+        lock: SqliteSignLock,
         transport: FrameTransport,
         on_seal: Callable[[RootSigned], None],
         on_fault: Callable[[int, Reason], None],
@@ -101,25 +101,25 @@ class SealService:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        await self._perform(self._signer.start(_now()))
+        await self._perform(self._signer.start(CLOCK.now()))
         while True:
             deadline = self._signer.deadline
             with trio.move_on_at(math.inf if deadline is None else deadline) as scope:
                 item = await self._receiver.receive()
             timed_out = scope.cancelled_caught
-            await self._perform(self._signer.tick(_now()) if timed_out else self._handle(item))
+            await self._perform(self._signer.tick(CLOCK.now()) if timed_out else self._handle(item))
 
     def _handle(self, item: MemberFrame | FinalView) -> tuple[Effect, ...]:
         match item:
             case FinalView(view, root):
-                return self._signer.on_final_view(_now(), view, root)
+                return self._signer.on_final_view(CLOCK.now(), view, root)
             case MemberFrame(member, raw):
                 try:
                     message = messages.decode(self._suite, raw, f"member {member}")
                 except RemoteFault as fault:
                     self._on_fault(member, fault.reason)
                     return ()
-                return self._signer.receive(member, message, _now())
+                return self._signer.receive(member, message, CLOCK.now())
 
     async def _perform(self, effects: tuple[Effect, ...]) -> None:
         for effect in effects:
@@ -135,7 +135,3 @@ class SealService:
                 case ShareRefused(member, reason, detail):
                     log.debug("seal_refused", member=member, reason=reason, detail=detail)
                     self._on_fault(member, reason)
-
-
-def _now() -> Instant:
-    return Instant(trio.current_time())

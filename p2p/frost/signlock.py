@@ -13,7 +13,7 @@ keeper waits until its committee has moved past everything that it may have sign
 
 import sqlite3
 from dataclasses import dataclass
-from typing import Protocol, cast
+from typing import cast
 
 from keeper.common.errors import StoreError
 from keeper.common.storage.store import Store
@@ -28,19 +28,6 @@ class Locks:
 
     digests: dict[int, bytes]
     floor: int
-
-
-class SignLock(Protocol):
-    """A durable map from view to digest."""
-
-    def acquire(self, epoch: int, view: int, digest: bytes) -> None:
-        """Return once the lock is on disk. Raises StoreError if another digest holds it."""
-
-    def load(self, epoch: int) -> Locks:
-        """Return the locks of an epoch."""
-
-    def next_boot(self, now: int = 0) -> int:
-        """Return the number of this run, which is greater than every earlier one."""
 
 
 class SqliteSignLock:

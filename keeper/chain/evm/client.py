@@ -13,17 +13,16 @@ A preflight reads the head, fees, nonce and simulations needed to sign. `Level.U
 the head, and emits events for new blocks, reorgs, finality and stalls.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 import trio
 
 from keeper.chain.concurrent import gather
-from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
-from keeper.chain.evm import codec, fees, mpt
+from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers, was_refused
+from keeper.chain.evm import codec, fees
 from keeper.chain.evm.broadcast import Broadcaster
 from keeper.chain.evm.decoding import decoded, estimated, result_or_raise, simulation
 from keeper.chain.evm.headers import HeaderCache
@@ -357,13 +356,13 @@ class EvmChain:
         if canonical.ref.hash != at.hash:
             raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at))
 
-    async def _read_at(
+    async def _read_at[T](
         self,
         at: BlockRef,
-        action: Callable[[Rpc], Any],
-        merge: Callable[[Any, Any], Any] = lambda first, _: first,
+        action: Callable[[Rpc], Awaitable[T]],
+        merge: Callable[[T, T], T] = lambda first, _: first,
         timeout_s: float | None = None,
-    ) -> Any:
+    ) -> T:
         """Read at a block by quorum; raise MISSING_BLOCK if it fails because of a reorg."""
         try:
             return await self.endpoints.agree(action, merge, timeout_s)
@@ -383,12 +382,11 @@ class EvmChain:
         """Run each call alone on the state of a block, with `gas` each, in few billed calls."""
         if not calls:
             return ()
-        answer: tuple[Simulation, ...] = await self._read_at(
+        return await self._read_at(
             at,
             lambda rpc: self._multicaller.calls(rpc, calls, at, gas),
             timeout_s=self._aggregate_timeout_s if len(calls) > 1 else None,
         )
-        return answer
 
     async def call_within(self, call: Call, at: BlockRef, gas: int) -> Simulation:
         """Run one call at a block, as a transaction with this gas limit would."""
@@ -399,8 +397,7 @@ class EvmChain:
             (answer,) = await rpc.batch([("eth_call", params)])
             return simulation(rpc, answer)
 
-        result: Simulation = await self._read_at(at, fetch)
-        return result
+        return await self._read_at(at, fetch)
 
     async def aggregate(
         self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
@@ -412,8 +409,7 @@ class EvmChain:
 
         if at is None:
             return await self.latest.read(fetch, self._aggregate_timeout_s)
-        answer: ReadResults = await self._read_at(at, fetch, timeout_s=self._aggregate_timeout_s)
-        return answer
+        return await self._read_at(at, fetch, timeout_s=self._aggregate_timeout_s)
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         """Return the result of a contract call at a block; a revert raises REVERTED."""
@@ -431,7 +427,7 @@ class EvmChain:
             both = await rpc.batch([("eth_call", params), ("eth_estimateGas", params)])
             return estimated(rpc, *both)
 
-        answer: Simulation = await self._read_at(ref, fetch, _with_more_gas)
+        answer = await self._read_at(ref, fetch, _with_more_gas)
         for _ in range(_EMPTY_REVERT_TRIES - 1):
             if not answer.ok and not answer.output:
                 answer = await self._read_at(ref, fetch, _with_more_gas)
@@ -447,12 +443,7 @@ class EvmChain:
 
         async def fetch(rpc: Rpc) -> AccountProof:
             result = await rpc.call("eth_getProof", params)
-            try:
-                return codec.account_proof(at, address, slots, result)
-            except mpt.BadProof as error:
-                raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
-            except ValueError as error:
-                raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
+            return decoded(rpc, lambda: codec.account_proof(at, address, slots, result))
 
         return await self.endpoints.first_answer(fetch, HEAVY_TIMEOUT_S)
 
@@ -465,8 +456,7 @@ class EvmChain:
             result = await rpc.call("eth_getTransactionCount", params)
             return decoded(rpc, lambda: codec.count(result))
 
-        answer: int = await self._read_at(ref, fetch)
-        return answer
+        return await self._read_at(ref, fetch)
 
     async def balances(
         self, accounts: Sequence[bytes], at: BlockRef | None = None
@@ -482,8 +472,7 @@ class EvmChain:
             results = [result_or_raise(result) for result in await rpc.batch(requests)]
             return decoded(rpc, lambda: tuple([Wei(codec.quantity(result)) for result in results]))
 
-        answer: tuple[Wei, ...] = await self._read_at(ref, fetch)
-        return answer
+        return await self._read_at(ref, fetch)
 
     async def pending_nonce(self, account: bytes) -> int:
         """Return the highest next nonce of all endpoints, including pending transactions."""
@@ -578,8 +567,6 @@ def _as_missing_block(at: BlockRef) -> Iterator[None]:
     try:
         yield
     except (TooFewAnswers, RpcError) as fault:
-        if EndpointRefusal.NO_BLOCK not in (
-            fault.refusals if isinstance(fault, TooFewAnswers) else (fault.refusal,)
-        ):
+        if not was_refused(fault, EndpointRefusal.NO_BLOCK):
             raise
         raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at)) from fault

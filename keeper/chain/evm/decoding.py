@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from keeper.chain.evm import codec
+from keeper.chain.evm.mpt import BadProof
 from keeper.chain.port import Simulation
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import RemoteFault
@@ -21,6 +22,8 @@ def decoded[T](rpc: Rpc, read: Callable[[], T]) -> T:
     """Return the result of `read`, and report a decoding error as the endpoint's fault."""
     try:
         return read()
+    except BadProof as error:
+        raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
     except ValueError as error:
         raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 

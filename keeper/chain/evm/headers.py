@@ -116,11 +116,7 @@ class HeaderCache:
 
     async def at_heights(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights, as a quorum has them."""
-
-        async def fetch(rpc: Rpc) -> tuple[Header, ...]:
-            return await self._by_number(rpc, numbers)
-
-        return list(await self._endpoints.agree(fetch))
+        return list(await self._endpoints.agree(lambda rpc: self._by_number(rpc, numbers)))
 
     async def _by_number(self, rpc: Rpc, numbers: Sequence[int]) -> tuple[Header, ...]:
         blocks = await rpc.batch([("eth_getBlockByNumber", [hex(n), False]) for n in numbers])
@@ -146,7 +142,8 @@ class HeaderCache:
                         self._failed_tops.append(expected_hash)
                     raise
             elif cached.ref.number != number:
-                raise _misnumbered(self._chain, cached, number)
+                detail = f"{cached.ref} is not block {number}"
+                raise RemoteFault(f"chain {self._chain}", Reason.MALFORMED, detail)
             else:
                 below = (cached,)
             headers += below
@@ -170,7 +167,3 @@ class HeaderCache:
         return await self._endpoints.first_answer(
             fetch, HEAVY_TIMEOUT_S if len(numbers) > _SMALL_BATCH_HEADERS else None
         )
-
-
-def _misnumbered(chain: ChainId, header: Header, number: int) -> RemoteFault:
-    return RemoteFault(f"chain {chain}", Reason.MALFORMED, f"{header.ref} is not block {number}")

@@ -234,16 +234,8 @@ class Logs:
             results = await rpc.batch(requests)
             if None in results:
                 raise missing_block(rpc, headers[results.index(None)].ref)
-            try:
-                return [
-                    log
-                    for header, entries in zip(headers, results, strict=True)
-                    for log in receipts.proven_logs(header, result_or_raise(entries))
-                ]
-            except mpt.BadProof as error:
-                raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
-            except ValueError as error:
-                raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
+            proven = map(receipts.proven_logs, headers, map(result_or_raise, results), strict=True)
+            return decoded(rpc, lambda: [log for logs in proven for log in logs])
 
         return await self._endpoints.first_answer(fetch, HEAVY_TIMEOUT_S)
 

@@ -277,14 +277,7 @@ def _better(spec: BeaconSpec, new: Update, old: Update) -> bool:
             update.has_finality and spec.period(update.finalized.beacon.slot) == period_attested
         )
         minority_count = 0 if has_supermajority else count
-        order = (
-            has_relevant_committee,
-            update.has_finality,
-            finalized_in_period,
-            count,
-            -attested,
-            -update.signature_slot,
-        )
-        return (has_supermajority, minority_count, *order)
+        proofs = has_relevant_committee, update.has_finality, finalized_in_period
+        return has_supermajority, minority_count, *proofs, count, -attested, -update.signature_slot
 
     return rank(new) > rank(old)

@@ -11,6 +11,7 @@ by the deposits' proofs of possession.
 """
 
 from collections.abc import Sequence
+from itertools import compress
 
 from py_arkworks_bls12381 import GT, G1Point, G2Point
 
@@ -37,7 +38,7 @@ class DecodedKeys:
         infinity = G1Point.identity()
         if any(point == infinity for point in self._points):
             raise BadKey("a public key is the point at infinity")
-        self._all = _sum(self._points)
+        self._all = sum(self._points, G1Point.identity())
 
     def verify(self, bits: Sequence[bool], message: bytes, signature: bytes) -> bool:
         """Return whether exactly the members whose bit is set signed the message."""
@@ -49,7 +50,7 @@ class DecodedKeys:
                 if not bit:
                     signers = signers - point
         else:
-            signers = _sum([signer for signer, bit in zip(self._points, bits, strict=True) if bit])
+            signers = sum(compress(self._points, bits), G1Point.identity())
         try:
             signed = G2Point.from_compressed_bytes(signature)
         except ValueError:
@@ -57,10 +58,3 @@ class DecodedKeys:
         return GT.pairing_check(
             [signers, _NEGATED_GENERATOR], [G2Point.hash_to_curve(message, DST), signed]
         )
-
-
-def _sum(points: Sequence[G1Point]) -> G1Point:
-    total = G1Point.identity()
-    for point in points:
-        total = total + point
-    return total

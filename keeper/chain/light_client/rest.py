@@ -9,7 +9,6 @@ Source: ethereum/beacon-APIs, light client.
 
 import json
 import math
-import ssl
 from dataclasses import dataclass
 
 from keeper.chain.light_client.ssz import (
@@ -49,8 +48,8 @@ class BeaconRest:
         ConfigError: the URL is not http(s).
     """
 
-    def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        self._remote = Remote(url, _SERVICE, tls=tls)
+    def __init__(self, url: str) -> None:
+        self._remote = Remote(url, _SERVICE)
         self.name = self._remote.name
 
     async def bootstrap(self, root: bytes, committee_size: int) -> Bootstrap:

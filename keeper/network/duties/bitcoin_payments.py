@@ -26,8 +26,9 @@ from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import CLOCK
 from keeper.common.timing.round_robin import RoundRobin, turn_of
-from keeper.common.units import ChainId, Instant
+from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.bitcoin import NAME as BITCOIN_RULE
@@ -150,7 +151,7 @@ class BitcoinPayer:
                 open_payment = self._open.get(payment.leaf)
                 if open_payment is not None and open_payment.payment == payment:
                     still_open[payment.leaf] = open_payment
-                elif self._refused.get(payment, 0.0) <= _now():
+                elif self._refused.get(payment, 0.0) <= CLOCK.now():
                     new.append(payment)
             if new:
                 unspent = self._unspent(tables)
@@ -176,7 +177,7 @@ class BitcoinPayer:
         for group in self._groups:
             group.signer.retain(tuple(transactions))
             own = [txid for txid, spend in transactions.items() if self._group_of(spend) is group]
-            group.turns.set_ready(own, _now())
+            group.turns.set_ready(own, CLOCK.now())
         self._wake()
 
     def pending(self) -> Iterator[PendingWork]:
@@ -225,7 +226,7 @@ class BitcoinPayer:
             )
             for payment in payments
         ]
-        now, network = _now(), self._chains[chain].network
+        now, network = CLOCK.now(), self._chains[chain].network
         self._refused = {payment: until for payment, until in self._refused.items() if until > now}
         for payment, locked in zip(payments, self._lock.acquire(claims, unspent), strict=True):
             if locked:
@@ -270,7 +271,7 @@ class BitcoinPayer:
                         self._receive(*item)
                 if scope.cancelled_caught:
                     for group in self._groups:
-                        self._perform(group, group.signer.tick(_now()))
+                        self._perform(group, group.signer.tick(CLOCK.now()))
 
     def _receive(self, peer: bytes, frame: bytes) -> None:
         try:
@@ -281,7 +282,7 @@ class BitcoinPayer:
         for group in self._groups:
             member = group.committee.index_of_peer(peer)
             if group.committee.epoch == message.epoch and member is not None:
-                self._perform(group, group.signer.receive(member, message, _now()))
+                self._perform(group, group.signer.receive(member, message, CLOCK.now()))
 
     def _perform(self, group: _SigningGroup, effects: Sequence[Effect]) -> None:
         for effect in effects:
@@ -317,7 +318,7 @@ class BitcoinPayer:
 
     async def _advance(self, open_payment: _UnconfirmedPayment) -> None:
         """Advance one payment's transactions, each after the daemons have the previous one."""
-        now, chain = _now(), self._chains[open_payment.chain]
+        now, chain = CLOCK.now(), self._chains[open_payment.chain]
         if now < open_payment.next_check or not (
             open_payment.signed or any(self._is_due(open_payment, n) for n in open_payment.spends)
         ):
@@ -355,8 +356,8 @@ class BitcoinPayer:
             return self._sends
         group = self._group_of(open_payment.spends[txid])
         if group is not None and self._is_due(open_payment, txid):
-            group.turns.record_attempt(txid, _now())
-            self._perform(group, group.signer.coordinate(_now(), txid))
+            group.turns.record_attempt(txid, CLOCK.now())
+            self._perform(group, group.signer.coordinate(CLOCK.now(), txid))
         return False
 
     def _is_due(self, open_payment: _UnconfirmedPayment, txid: bytes) -> bool:
@@ -365,7 +366,7 @@ class BitcoinPayer:
         if group is None or self._open.get(open_payment.payment.leaf) is not open_payment:
             return False
         turn = turn_of(group.signer.me, group.committee.size, _leader_seed(open_payment.payment))
-        return _now() >= group.turns.due_at(txid, turn)
+        return CLOCK.now() >= group.turns.due_at(txid, turn)
 
 
 def _payment_work(chain: ChainId, payment: BitcoinPayment) -> PendingWork:
@@ -392,7 +393,3 @@ def _unspent(network: NetworkSpec, chain: ChainId, table: Table) -> frozenset[by
     assert vault is not None, f"chain {chain} has no vault"
     rows = table.records(vault, COINS_TOPIC)
     return frozenset(coin.outpoint.encode() for _, data in rows for coin in decode_coins(data))
-
-
-def _now() -> Instant:
-    return Instant(trio.current_time())

@@ -22,7 +22,7 @@ import trio
 from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.units import Instant
+from keeper.common.timing.clock import CLOCK
 from keeper.contracts.records.committee import Epoch, registered_committee
 from keeper.network.epoch.committee_files import KeyFiles
 from keeper.settings.keys import Keys
@@ -121,13 +121,13 @@ class KeyCeremony:
         Raises:
             CeremonyFailed: it ended without a key.
         """
-        self._perform(self._machine.start(_now()))
+        self._perform(self._machine.start(CLOCK.now()))
         while self._machine.deadline is not None:
             with trio.move_on_at(self._machine.deadline or math.inf) as scope:
                 member, message = await self._receiver.receive()
                 self._perform(self._machine.receive(member, message))
             if scope.cancelled_caught:
-                self._perform(self._machine.tick(_now()))
+                self._perform(self._machine.tick(CLOCK.now()))
 
     def _perform(self, effects: tuple[Effect, ...]) -> None:
         for effect in effects:
@@ -143,12 +143,7 @@ class KeyCeremony:
                     raise CeremonyFailed(blamed, self.committee.epoch)
 
 
-def _now() -> Instant:
-    return Instant(trio.current_time())
-
-
 async def generate_key(
-    spec: NetworkSpec,
     committee: Committee,
     keys: Keys,
     network: Network,

@@ -274,7 +274,6 @@ class EpochManager:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._route_frames)
             generated = await generate_key(
-                self.parts.network,
                 committee,
                 self._keys,
                 self.parts.p2p,

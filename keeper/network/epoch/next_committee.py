@@ -161,7 +161,6 @@ class NextCommitteeKeygen:
         if share is None or self._settled_key not in (0, key_of(share)):
             parts = self._parts
             generated = await self._existing_key(committee) or await generate_key(
-                parts.network,
                 committee,
                 parts.keys,
                 parts.p2p,

@@ -259,9 +259,8 @@ class ConsensusSession:
             else "this keeper lost its vote log"
         )
         advice = "; if too few members vote, see `keeper network committee resume`"
-        return (
-            f"{cause}. It has recovered once the committee has finalized new views"
-            + advice * self.core.is_stalled
+        return f"{cause}. It has recovered once the committee has finalized new views" + (
+            advice if self.core.is_stalled else ""
         )
 
     @property

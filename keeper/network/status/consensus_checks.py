@@ -80,7 +80,7 @@ class ConsensusConditions:
             self._epoch, self._disturbed_at = committee.epoch, self._clock.now()
         self._lacked_quorum = lacks_quorum
         cause = f"{count(linked, 'other keeper')} can be reached, {needed} are needed"
-        yield check("quorum", "", cause * lacks_quorum, CHECK_PEERS)
+        yield check("quorum", "", cause if lacks_quorum else "", CHECK_PEERS)
         yield check("held_back", "", (member.session if member else work.state).last_error)
         # Only a member has the journal of consensus that `audit view` reads.
         audit = [Remedy("See the cause:", "keeper audit view")] if member else []
@@ -118,7 +118,7 @@ class ConsensusConditions:
             " and its member rewards are that much of a full share"
         )
         step = Remedy("Check the clock, the load and the round trips:", "keeper network peers")
-        return check("observations", "", cause * self._has_low_share, step)
+        return check("observations", "", cause if self._has_low_share else "", step)
 
     @property
     def _is_catching_up(self) -> bool:

@@ -26,7 +26,7 @@ from keeper.common.json_object import Json
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import ChainId
 from keeper.margin.audit.report import Report
-from keeper.margin.breaker import LEVELS_BY_RULE, TripRule
+from keeper.margin.breaker import LEVELS_BY_RULE
 from keeper.margin.cover import CoverLevel
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
@@ -127,13 +127,9 @@ class NetworkDashboard:
 
     def _native_price(self, chain: ChainId) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0."""
-        snapshots = self._epochs.snapshots
-        newest = None if snapshots is None else snapshots.newest
-        price = (
-            None
-            if newest is None
-            else newest.state.prices.get(self._native_markets.get(chain, b""))
-        )
+        if (snapshots := self._epochs.snapshots) is None or snapshots.newest is None:
+            return 0
+        price = snapshots.newest.state.prices.get(self._native_markets.get(chain, b""))
         return 0 if price is None else price.price_e8
 
     # names
@@ -286,7 +282,9 @@ class NetworkDashboard:
                     id=f"{trip.rule} {trip.scope.hex()}",
                     name=title(cause_text(trip)),
                     state=Urgency.SOON,
-                    holds=_restricted_actions(trip.rule) if trip.grades else "nothing",
+                    holds=", ".join(action.name.lower() for action, _ in LEVELS_BY_RULE[trip.rule])
+                    if trip.grades
+                    else "nothing",
                 ).json()
                 for trip in trips
             ],
@@ -344,8 +342,3 @@ def _member(
 
 def _ms(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
-
-
-def _restricted_actions(rule: TripRule) -> str:
-    """Return the actions that a circuit breaker restricts."""
-    return ", ".join(action.name.lower() for action, _ in LEVELS_BY_RULE[rule])

@@ -66,7 +66,7 @@ class KeyConditions:
             "several members' signature shares do not fit this member's key share, which may be"
             " from before a resharing, and no peer supplies a later record"
         )
-        return check("key_share", "", cause * epochs.shares.is_outvoted, step)
+        return check("key_share", "", cause if epochs.shares.is_outvoted else "", step)
 
     def _record(self) -> Condition:
         if not (lacking := self._epochs.records.lacking):

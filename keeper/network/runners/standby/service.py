@@ -85,7 +85,7 @@ class StandbyService:
                     self.known,
                     Inventory(client, contract, spec.tokens, account, executor),
                     executor,
-                    self._on_sent,
+                    lambda *sent: self.on_sent(*sent),  # the node sets the listener later
                 )
                 chain.fills_for_others, chain.turn_of = self._fills_for_others, self._turn_of
                 chain.before_fill, chain.return_ppm = self._expect_payout, self._return_ppm
@@ -110,9 +110,6 @@ class StandbyService:
 
     def _return_ppm(self) -> int:
         return RETURN_PPM if (own := self._setting("return_ppm")) is None else own
-
-    def _on_sent(self, order: KnownOrder, amount: int | None, outcome: TaskOutcome) -> None:
-        self.on_sent(order, amount, outcome)
 
     def _expect_payout(self, order: KnownOrder) -> None:
         """Store an order before its fill is sent, because that can be mined after a stop."""
