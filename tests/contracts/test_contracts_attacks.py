@@ -17,6 +17,7 @@ from p2p.frost.aggregate import Signature
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
+from tests.contracts.test_contracts_awards import award
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -26,7 +27,6 @@ from tests.support.contracts import (
     USD,
     ContractEnv,
     Receipt,
-    Sealed,
     account_id,
     award_fields,
     award_tuple,
@@ -58,12 +58,6 @@ def auction(env: ContractEnv) -> ContractEnv:
         admin = env.actor(f"admin {i}")
         env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
     return env
-
-
-def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
-    fields = award_fields(env, **changes)
-    sealed, leaf = seal_award(env, fields)
-    return fields, sealed, leaf
 
 
 def stake(env: ContractEnv, actor: str) -> tuple[int, ...]:

@@ -1,16 +1,19 @@
 """A bond is slashed only with evidence, and is withdrawn only after unbonding with no locks."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from keeper.common.hashing import keccak
-from keeper.contracts import leaves
+from keeper.contracts import artifact, deploy_data, leaves
+from keeper.network.deploy.creation import Creation
 from tests.support.block_history import HISTORY
 from tests.support.contracts import (
     EPOCH,
     ETHER,
     NETWORK,
+    ZERO,
     ContractEnv,
     Receipt,
     award_fields,
@@ -26,6 +29,7 @@ DAY = 86_400
 CONFIG = keccak(b"config")
 N, Z, F = 1, 2, 3
 ONE, TWO, NONE = keccak(b"one"), keccak(b"two"), bytes(32)
+FUND = keccak(b"insurance fund")
 
 
 @pytest.fixture
@@ -404,3 +408,34 @@ def test_a_no_show_report_of_the_bound_contract_takes_no_bond(bonds: ContractEnv
     before = stake(bonds)
     assert bonds.events(bonds.call(*report, sender="keeper 1"), "Bonds", "NoShowReported")
     assert stake(bonds) == before
+
+
+def test_only_the_founder_deploys_and_a_binding_is_made_once(env: ContractEnv) -> None:
+    factory = env.deploy("Factory", env.actor("founder"))
+    code, bindings = deploy_data("Escrow", env.at["Snapshots"], 60), ((ZERO, env.at["Vault"]),)
+    with env.reverts("factory: not the founder"):
+        env.call("Factory", "deploy", code, FUND, bindings)
+    with env.reverts("factory: not the founder"):
+        env.call("Factory", "genesis", env.at["Committee"], 1, 1, FUND, [])
+    for _ in range(2):  # a repetition changes nothing
+        env.call("Factory", "deploy", code, FUND, bindings, sender="founder")
+    escrow = env.at["New"] = Creation(factory, code, FUND, bindings).address
+    env.abis["New"] = artifact("Escrow").abi
+    assert env.call("New", "vault").value == "0x" + env.at["Vault"].hex()
+    with env.reverts("limit: not the deployer"):
+        env.call("New", "bind", factory, sender="founder")
+    with env.reverts("limit: not the deployer"):
+        env.call("Factory", "deploy", code, FUND, [(escrow, factory)], sender="founder")
+
+
+def test_swept_bonds_become_collateral_of_the_insurance_fund(env: ContractEnv) -> None:
+    wrapped = env.deploy_source("Wrapped", Path(__file__).with_name("Wrapped.vy"))
+    insurance = env.deploy("Insurance", wrapped, FUND)
+    env.call("Insurance", "bind", env.at["Vault"], sender="deployer")
+    with env.reverts("insurance: not the deployer"):
+        env.call("Insurance", "bind", insurance, sender="deployer")
+    env.deploy("Bonds", env.at["Snapshots"], insurance, ETHER, 1_000, 10, 100, 100_000)
+    join(env, 0)
+    penalise(env, beneficiary=ZERO)
+    env.call("Bonds", "sweep")
+    assert env.call("Vault", "balance_of", FUND, wrapped).value == ETHER // 2

@@ -5,7 +5,6 @@ Each rejected release has a control that passes: without a limit, within it, or 
 
 import random
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,7 +26,6 @@ from tests.support.contracts import (
 )
 from tests.support.models.token_bucket import NotTaken, TokenBucket
 
-HOSTILE = Path(__file__).parent / "hostile"
 CAPACITY, RATE = 50_000 * USD, 10 * USD
 WINDOW, RETAINED, BEGIN = 600, 700_000, 1_000 * USD
 BIG = 100_000 * USD

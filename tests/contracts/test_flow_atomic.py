@@ -28,7 +28,6 @@ from tests.support.flow_net import (
     TICKS_A_DAY,
     Net,
     rolled_back,
-    small_env,
     tolerate,
 )
 
@@ -41,11 +40,6 @@ FOUR: tuple[Leg, ...] = (
 )
 ARM_S, LOCK_S = 200, 600
 """Seconds from the opening of a flow to the last deposit, and to the last lock."""
-
-
-@pytest.fixture(scope="module")
-def deployed() -> list[ContractEnv]:
-    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture

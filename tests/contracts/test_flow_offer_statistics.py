@@ -35,15 +35,10 @@ from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import CutBlock
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD, ContractEnv, give_credit
 from tests.support.flow_logs import LoggedNet, Stamped
-from tests.support.flow_net import FIRST, START_BALANCE, rolled_back, small_env
+from tests.support.flow_net import FIRST, START_BALANCE, rolled_back
 
 USDC = symbol("USDC")
 HERE, THERE = ChainId(FIRST), ChainId(FIRST + 1)
-
-
-@pytest.fixture(scope="module")
-def deployed() -> list[ContractEnv]:
-    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture

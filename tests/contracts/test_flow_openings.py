@@ -30,16 +30,11 @@ from tests.support.contracts import (
     account_id,
     give_credit,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
+from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
 
 OPENS = (5 * E8, -5 * E8)
 """A basis: long on the first chain, short on the second."""
 CREDIT, LIFE_S = 10_000 * USD, 3_600
-
-
-@pytest.fixture(scope="module")
-def deployed() -> list[ContractEnv]:
-    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture

@@ -30,17 +30,12 @@ from tests.support.contracts import (
     perps_args,
     trade,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
+from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
 
 LOCK_S = 600
 SIZES = (10 * E8, -4 * E8)
 """Alice is long on the first chain and short on the second, at 2,000 dollars."""
 CLOSES = (5 * E8, 2 * E8)
-
-
-@pytest.fixture(scope="module")
-def deployed() -> list[ContractEnv]:
-    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture

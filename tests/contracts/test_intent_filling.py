@@ -38,16 +38,12 @@ from tests.contracts.test_intent_settlement import (
     order_terms,
     submit_outstanding,
 )
+from tests.support.blocks import in_background
 from tests.support.contracts import ContractEnv
-from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
+from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back
 
 USDC, ETH = symbol("USDC"), symbol("ETH-USD")
 USD = 10**6
-
-
-@pytest.fixture(scope="module")
-def deployed() -> list[ContractEnv]:
-    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
@@ -299,8 +295,7 @@ async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
     resolved = open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
     bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(filler.run)
+    async with in_background(filler.run):
         await follow(net, filler, LAG + 2)  # the order is final in the second view
         assert [request.to for request in bank.sent] == [
             net.envs[1].at["DevToken"],
@@ -308,7 +303,6 @@ async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
         ]
         await follow(net, filler, LAG + 3)
         assert len(bank.sent) == 2  # it is open until the delivery is final, and not done again
-        nursery.cancel_scope.cancel()
     assert net.held(1, "carol") == START_BALANCE + 99 * USD
     (decision,) = net.outstanding()
     assert (decision.kind, decision.fields[0]) == ("Filled", resolved.order_id)
@@ -323,10 +317,8 @@ async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:
     decide = host.policy.decide
     host.policy.decide = lambda view, state: (2 * decide(view, state)[0], b"")
     filler = make_filler(net, bank, host)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(filler.run)
+    async with in_background(filler.run):
         await follow(net, filler, LAG + 3)
-        nursery.cancel_scope.cancel()
     assert len(bank.sent) == 2
 
 
@@ -336,8 +328,7 @@ async def test_members_take_turns(net: Net) -> None:
     first = int.from_bytes(resolved.order_id[:4], "big") % 4
     bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host, (first + 1) % 4, 4)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(filler.run)
+    async with in_background(filler.run):
         await follow(net, filler, LAG + 2)
         assert bank.sent == []
         (order,) = host.views[0].orders
@@ -345,7 +336,6 @@ async def test_members_take_turns(net: Net) -> None:
         net.tick += TURN_MS // net.spec.tick_ms
         await follow(net, filler)
         assert len(bank.sent) == 2
-        nursery.cancel_scope.cancel()
 
 
 async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(net: Net) -> None:
@@ -353,10 +343,8 @@ async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(ne
     open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
     bank = FakeExecutor(net, fail=Status.REVERTED)
     filler = make_filler(net, bank, Host(FREE))
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(filler.run)
+    async with in_background(filler.run):
         await follow(net, filler, LAG + 4)
-        nursery.cancel_scope.cancel()
     assert len(bank.sent) == 1
 
 
@@ -370,15 +358,13 @@ async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> Non
     bank.reservations.register(
         TokenUse.TRANSFER, lambda at: [Reservation(b"", token, leaving.get((at, USDC), 0))]
     )
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(filler.run)
+    async with in_background(filler.run):
         await follow(net, filler, LAG + 2)
         assert bank.sent == []
         assert host.views[0].inventory[1].reserved == leaving[place]
         leaving[place] -= USD
         await follow(net, filler)
         assert len(bank.sent) == 2
-        nursery.cancel_scope.cancel()
 
 
 async def test_fills_are_limited_by_the_on_chain_balance(net: Net) -> None:
@@ -392,10 +378,8 @@ async def test_fills_are_limited_by_the_on_chain_balance(net: Net) -> None:
     env.call("DevToken", "transfer", env.actor("dave"), spare, sender="bob")
     bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(filler.run)
+    async with in_background(filler.run):
         await follow(net, filler, LAG + 4)
-        nursery.cancel_scope.cancel()
     assert len(bank.sent) == 2
     _, holding = host.views[0].inventory
     assert (holding.chain, holding.available) == (env.chain, 150 * USD)

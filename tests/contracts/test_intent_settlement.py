@@ -14,14 +14,9 @@ from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from tests.support.contracts import NETWORK, ContractEnv, Reverted
-from tests.support.flow_net import DAY_S, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
+from tests.support.flow_net import DAY_S, LAG, START_BALANCE, Net, rolled_back
 
 LIFE_S = 600
-
-
-@pytest.fixture(scope="module")
-def deployed() -> list[ContractEnv]:
-    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture

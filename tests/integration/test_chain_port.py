@@ -9,12 +9,13 @@ import pytest
 import trio
 
 from keeper.chain.port import Advance, Call, DeepReorg, FinalizedBlock, Level, Retract
-from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction
+from tests.support.blocks import raises_fault
 from tests.support.chain_ports import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
 from tests.support.timeouts import fail_after
 
@@ -90,9 +91,8 @@ async def test_calls_and_reverts_are_values(knobs: Open) -> None:
             assert not bad.ok
             assert (await chain.simulate(Call(ECHO, WORD))).gas > 21_000
             assert not (await chain.simulate(Call(ECHO))).ok
-            with pytest.raises(RemoteFault) as caught:
+            with raises_fault(Reason.REVERTED):
                 await chain.call(ECHO, b"", head)
-            assert caught.value.reason is Reason.REVERTED
             transaction = await chain.submit(signed(0, b""))
             await at.mine()
             receipt = await chain.receipt(transaction)
@@ -106,15 +106,13 @@ async def test_nodes_refuse_what_cannot_be_mined(knobs: Open) -> None:
         with fail_after(10):
             await chain.submit(signed(0, WORD))
             for raw in (signed(0, b"x", price=10 * GWEI), b"\x02nonsense"):
-                with pytest.raises(RemoteFault) as caught:
+                with raises_fault(Reason.TX_REFUSED):
                     await chain.submit(raw)
-                assert caught.value.reason is Reason.TX_REFUSED
             replacement = await chain.submit(signed(0, b"y", price=12 * GWEI))
             await at.mine()
             assert await chain.receipt(replacement) is not None
-            with pytest.raises(RemoteFault) as caught:
+            with raises_fault(Reason.TX_REFUSED):
                 await chain.submit(signed(0, b"z", price=20 * GWEI))
-            assert caught.value.reason is Reason.TX_REFUSED
 
 
 async def test_reads_at_a_retracted_block_fail(knobs: Open) -> None:
@@ -133,13 +131,12 @@ async def test_reads_at_a_retracted_block_fail(knobs: Open) -> None:
                 lambda: chain.nonce(ECHO, gone.ref),
                 lambda: chain.history([ECHO], gone.ref.number, gone.ref),
             ):
-                with pytest.raises(RemoteFault) as caught:
+                with raises_fault(Reason.MISSING_BLOCK):
                     await read()
-                assert caught.value.reason is Reason.MISSING_BLOCK
 
 
 async def test_events_form_one_linear_history(knobs: Open) -> None:
-    async with knobs(depth=6) as at, trio.open_nursery() as nursery:
+    async with knobs(depth=6) as at, background_tasks() as nursery:
         watcher = Watcher()
         with fail_after(20):
             await at.mine(6)
@@ -160,11 +157,10 @@ async def test_events_form_one_linear_history(knobs: Open) -> None:
         assert finals == sorted(finals)
         assert finals[0] == 2
         assert not any(isinstance(event, DeepReorg) for event in watcher.events)
-        nursery.cancel_scope.cancel()
 
 
 async def test_breaking_finality_is_a_deep_reorg(knobs: Open) -> None:
-    async with knobs(depth=2) as at, trio.open_nursery() as nursery:
+    async with knobs(depth=2) as at, background_tasks() as nursery:
         watcher = Watcher()
         with fail_after(20):
             await at.mine(8)
@@ -177,7 +173,6 @@ async def test_breaking_finality_is_a_deep_reorg(knobs: Open) -> None:
             event = await watcher.until(DeepReorg)
             assert isinstance(event, DeepReorg)
             await watcher.until_head(at.chain)
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_reorg_beyond_the_window_ends_the_run(knobs: Open) -> None:

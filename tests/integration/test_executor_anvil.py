@@ -12,6 +12,7 @@ import trio.testing
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.transactions.executor import Executor
@@ -19,6 +20,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, Status, TaskState, TransactionRequest
 from keeper.transactions.worker import SenderWorker
 from tests.support.anvil import chain_of, frozen
+from tests.support.blocks import in_background
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil
@@ -52,10 +54,8 @@ async def executor_of(
     keys = {(CHAIN, role): (lambda i=i: mnemonic_key(i)) for i, role in enumerate(SenderRole)}
     executor = Executor(TransactionLedger(store), {CHAIN: chain}, Mode.LIVE, keys, poll_s=0.02)
     try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(executor.run)
+        async with in_background(executor.run):
             yield executor
-            nursery.cancel_scope.cancel()
     finally:
         await chain.aclose()
 
@@ -105,7 +105,7 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
     async with (
         chain_of(anvil_binary, no_mining=True) as anvil,
         executor_of(anvil, store, depth=5) as executor,
-        trio.open_nursery() as nursery,
+        background_tasks() as nursery,
     ):
 
         async def send(number: int) -> None:
@@ -149,7 +149,6 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
         assert sender is not None
         nonce = await anvil.rpc.call("eth_getTransactionCount", ["0x" + sender.hex(), "latest"])
         assert int(nonce, 16) == count
-        nursery.cancel_scope.cancel()
     store.close()
 
 
@@ -163,7 +162,7 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
     async with (
         chain_of(anvil_binary) as anvil,
         executor_of(anvil, store, attempt_s=1.0) as executor,
-        trio.open_nursery() as nursery,
+        background_tasks() as nursery,
     ):
         with fail_after(30):
             await executor.submit(make_request(1), wait_for_finality=False)
@@ -179,5 +178,4 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
             await executor.submit(make_request(2), wait_for_finality=False)
             await anvil.mine(3)
             assert (await executor.wait(make_request(2).key)).succeeded
-        nursery.cancel_scope.cancel()
     store.close()

@@ -21,6 +21,7 @@ from keeper.chain.light_client.trust import TrustStore
 from keeper.chain.port import FinalizedBlock, Header
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.nodes.beacon import SimulatedBeacon
 from keeper.devnet.nodes.beacon_node import BeaconNode, genesis_time
@@ -74,7 +75,7 @@ class LightClientEnv:
 async def _light_client_env(
     binary: Path, size: int = 32, blocks: int = 20
 ) -> AsyncIterator[LightClientEnv]:
-    async with chain_of(binary, CHAIN, no_mining=True) as anvil, trio.open_nursery() as nursery:
+    async with chain_of(binary, CHAIN, no_mining=True) as anvil, background_tasks() as nursery:
         await anvil.rpc.call("anvil_setCode", [codec.to_hex(ECHO), ECHO_CODE])
         await anvil.rpc.call("anvil_setCode", [codec.to_hex(STORE), STORE_CODE])
         beacon = SimulatedBeacon(await genesis_time(anvil.rpc), size=size)
@@ -94,7 +95,6 @@ async def _light_client_env(
         await line.service.step(_no_header)
         assert line.service.last_error == ""
         yield line
-        nursery.cancel_scope.cancel()
 
 
 async def _mine(anvil: Anvil, blocks: int) -> None:
@@ -134,10 +134,9 @@ async def test_an_account_is_proven_from_a_sync_committee_of_512(anvil_binary: P
         assert proof.slots == ((0, int.from_bytes(b"\x2a" * 32, "big")), (1, 0))
         watcher = Watcher()
         with fail_after(20):
-            async with trio.open_nursery() as nursery:
+            async with background_tasks() as nursery:
                 nursery.start_soon(chain.run, watcher.emit)
                 event = await watcher.until(FinalizedBlock)
-                nursery.cancel_scope.cancel()
         assert event == FinalizedBlock(final.ref)
         block = await line.anvil.rpc.call("eth_getBlockByNumber", [hex(final.ref.number), False])
         assert codec.header(CHAIN, block).state_root == final.state_root
@@ -152,12 +151,11 @@ async def test_a_chain_that_the_committee_did_not_sign_is_never_final(anvil_bina
         chain = EvmChain(CHAIN, [twin.url], line.service.finality, poll_s=0.02)
         watcher = Watcher()
         with fail_after(20):
-            async with trio.open_nursery() as nursery:
+            async with background_tasks() as nursery:
                 nursery.start_soon(chain.run, watcher.emit)
                 await watcher.until_head(chain)
                 await twin.mine(5)
                 await watcher.until_head(chain)
-                nursery.cancel_scope.cancel()
         assert not [event for event in watcher.events if isinstance(event, FinalizedBlock)]
 
 

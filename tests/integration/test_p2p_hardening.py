@@ -32,6 +32,7 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no type
 
 from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.network.status.reachability import admission_condition
 from p2p.identity import peer_id_text
 from p2p.port import Limits, StreamProtocol, Topic
@@ -71,11 +72,10 @@ async def hardened(limits: Limits | None = None) -> AsyncIterator[tuple[Libp2pNe
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(VICTIM), address, (), limits)
     network.set_roles(ids(VICTIM), ids(ATTACKER))
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         await nursery.start(network.run)
         async with Attacker(seed_of(ATTACKER), address, id_of(VICTIM)).running() as attacker:
             yield network, attacker
-        nursery.cancel_scope.cancel()
 
 
 def crashes(network: Libp2pNetwork) -> float:
@@ -259,12 +259,11 @@ async def test_4_gossip_right_after_the_start_does_no_harm() -> None:
                 except NETWORK_FAULTS:
                     await trio.lowlevel.checkpoint()
 
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             await nursery.start(hammer)
             await nursery.start(network.run)
             await eventually(lambda: network.is_connected(id_of(ATTACKER)))
             assert crashes(network) == 0
-            nursery.cancel_scope.cancel()
     assert await trio.to_thread.run_sync(dies, "gossip_before_service")
 
 
@@ -385,28 +384,26 @@ async def test_5_a_port_in_use_is_refused() -> None:
             await again.run()
 
 
-async def test_6_frames_of_two_senders_do_not_interleave() -> None:
+async def test_6_frames_of_two_senders_do_not_interleave(nursery) -> None:
     ports = free_ports(2)
     addresses = [f"/ip4/127.0.0.1/tcp/{port}" for port in ports]
     known = (f"{addresses[0]}/p2p/{peer_id_text(id_of(0))}",)
     nodes = [Libp2pNetwork(seed_of(i), addresses[i], known if i else ()) for i in range(2)]
-    async with trio.open_nursery() as nursery:
-        for node in nodes:
-            node.set_roles(ids(0, 1), frozenset())
-            await nursery.start(node.run)
-        await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
+    for node in nodes:
+        node.set_roles(ids(0, 1), frozenset())
+        await nursery.start(node.run)
+    await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
 
-        async def say(letter: bytes) -> None:
-            for _ in range(8):
-                nodes[0].send(id_of(1), letter * 200_000)
-                await trio.lowlevel.checkpoint()
+    async def say(letter: bytes) -> None:
+        for _ in range(8):
+            nodes[0].send(id_of(1), letter * 200_000)
+            await trio.lowlevel.checkpoint()
 
-        async with trio.open_nursery() as senders:
-            senders.start_soon(say, b"a")
-            senders.start_soon(say, b"b")
-        items = await take(nodes[1], 16)
-        assert all(len(set(item.frame)) == 1 for item in items)
-        nursery.cancel_scope.cancel()
+    async with trio.open_nursery() as senders:
+        senders.start_soon(say, b"a")
+        senders.start_soon(say, b"b")
+    items = await take(nodes[1], 16)
+    assert all(len(set(item.frame)) == 1 for item in items)
 
 
 async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
@@ -431,22 +428,20 @@ async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_9_a_burst_of_gossip_arrives_whole() -> None:
+async def test_9_a_burst_of_gossip_arrives_whole(nursery) -> None:
     ports = free_ports(2)
     addresses = [f"/ip4/127.0.0.1/tcp/{port}" for port in ports]
     known = (f"{addresses[0]}/p2p/{peer_id_text(id_of(0))}",)
     nodes = [Libp2pNetwork(seed_of(i), addresses[i], known if i else ()) for i in range(2)]
-    async with trio.open_nursery() as nursery:
-        for node in nodes:
-            node.set_roles(ids(0, 1), frozenset())
-            await nursery.start(node.run)
-        await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
-        await gossiping(nodes[1], nodes[0])
-        for number in range(200):
-            nodes[1].publish(Topic.BIDS, number.to_bytes(2, "big"))
-        items = await take(nodes[0], 200)  # stock loses all beyond 16
-        assert len({item.frame for item in items}) == 200
-        nursery.cancel_scope.cancel()
+    for node in nodes:
+        node.set_roles(ids(0, 1), frozenset())
+        await nursery.start(node.run)
+    await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
+    await gossiping(nodes[1], nodes[0])
+    for number in range(200):
+        nodes[1].publish(Topic.BIDS, number.to_bytes(2, "big"))
+    items = await take(nodes[0], 200)  # stock loses all beyond 16
+    assert len({item.frame for item in items}) == 200
 
 
 async def test_10_dialling_has_no_needless_delay(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -467,10 +462,9 @@ async def test_10_dialling_has_no_needless_delay(monkeypatch: pytest.MonkeyPatch
         known = (f"{network.addresses[0]}/p2p/{peer_id_text(id_of(VICTIM))}",)
         dialler = Libp2pNetwork(seed_of(ATTACKER), "/ip4/127.0.0.1/tcp/0", known)
         dialler.set_roles(ids(VICTIM), frozenset())
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             await nursery.start(dialler.run)
             await eventually(lambda: dialler.is_connected(id_of(VICTIM)))
-            nursery.cancel_scope.cancel()
 
 
 async def test_11_identify_is_answered_but_never_trusted() -> None:
@@ -551,30 +545,28 @@ async def announce_addresses(attacker: Attacker, address: str) -> None:
     await stream.write(rpc(flood))  # refused, after what came before was handled
 
 
-async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
+async def test_13_addresses_from_untrusted_peers_are_not_dialled(nursery) -> None:
     dialled = trio.Event()
 
     async def trap(stream: trio.SocketStream) -> None:
         dialled.set()
         await stream.aclose()
 
-    async with trio.open_nursery() as nursery:
-        listeners = await nursery.start(partial(trio.serve_tcp, trap, 0, host="127.0.0.1"))
-        trap_address = f"/ip4/127.0.0.1/tcp/{listeners[0].socket.getsockname()[1]}"
-        async with hardened() as (network, attacker):
-            swarm = await swarm_of(network, attacker)
-            await announce_addresses(attacker, trap_address)
-            await eventually(lambda: drops(network).get(Reason.OVERSIZE))
-            known = set(swarm.peerstore.peer_ids())
-            assert known == {ID(network.me)}
-            assert isinstance(swarm.auto_connector, NoDialler)
-        assert not dialled.is_set()
-        async with stock() as (host, address, _), attacked(address) as attacker:
-            await announce_addresses(attacker, trap_address)
-            with fail_after(TIMEOUT_S):
-                await dialled.wait()
-            assert ID(attacker.me) in host.get_peerstore().peer_ids(), "and will dial it too"
-        nursery.cancel_scope.cancel()
+    listeners = await nursery.start(partial(trio.serve_tcp, trap, 0, host="127.0.0.1"))
+    trap_address = f"/ip4/127.0.0.1/tcp/{listeners[0].socket.getsockname()[1]}"
+    async with hardened() as (network, attacker):
+        swarm = await swarm_of(network, attacker)
+        await announce_addresses(attacker, trap_address)
+        await eventually(lambda: drops(network).get(Reason.OVERSIZE))
+        known = set(swarm.peerstore.peer_ids())
+        assert known == {ID(network.me)}
+        assert isinstance(swarm.auto_connector, NoDialler)
+    assert not dialled.is_set()
+    async with stock() as (host, address, _), attacked(address) as attacker:
+        await announce_addresses(attacker, trap_address)
+        with fail_after(TIMEOUT_S):
+            await dialled.wait()
+        assert ID(attacker.me) in host.get_peerstore().peer_ids(), "and will dial it too"
 
 
 async def test_14_gossip_passes_both_ways_with_the_librarys_router() -> None:

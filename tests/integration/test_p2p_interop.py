@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from keeper.common.hashing import keccak
+from keeper.common.timing.background import background_tasks
 from p2p.consensus.signing import Ecdsa, EcdsaSigner, vote_hash
 from p2p.consensus.voting import certificate_of, verify_certificate
 from p2p.identity import peer_id_text
@@ -39,26 +40,24 @@ def certificate() -> tuple[Committee, Certificate]:
     return committee, certificate_of(votes)
 
 
-async def test_js_pings_gossips_and_follows(js: JsNode) -> None:
+async def test_js_pings_gossips_and_follows(js: JsNode, nursery) -> None:
     thread = trio.to_thread.run_sync
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(0), address)
     network.set_roles(ids(0, 1), ids(JS))
-    async with trio.open_nursery() as nursery:
-        await nursery.start(network.run)
-        with fail_after(60):
-            assert (await thread(js.until, "ready"))["ready"] == peer_id_text(id_of(JS))
-            target = f"{address}/p2p/{peer_id_text(id_of(0))}"
-            js.tell(dial=target)
-            await thread(js.until, "dialled")
-            js.tell(ping=target)
-            assert (await thread(js.until, "ping"))["ping"] >= 0
-            await meshed(js)
-            await follow(js, network)
-            js.tell(publish=b"a bid".hex(), topic=Topic.BIDS)
-            (item,) = await take(network, 1, within=20)
-        assert (item.peer, item.protocol, item.frame) == (id_of(JS), Topic.BIDS, b"a bid")
-        nursery.cancel_scope.cancel()
+    await nursery.start(network.run)
+    with fail_after(60):
+        assert (await thread(js.until, "ready"))["ready"] == peer_id_text(id_of(JS))
+        target = f"{address}/p2p/{peer_id_text(id_of(0))}"
+        js.tell(dial=target)
+        await thread(js.until, "dialled")
+        js.tell(ping=target)
+        assert (await thread(js.until, "ping"))["ping"] >= 0
+        await meshed(js)
+        await follow(js, network)
+        js.tell(publish=b"a bid".hex(), topic=Topic.BIDS)
+        (item,) = await take(network, 1, within=20)
+    assert (item.peer, item.protocol, item.frame) == (id_of(JS), Topic.BIDS, b"a bid")
 
 
 async def meshed(js: JsNode) -> None:
@@ -73,7 +72,7 @@ async def meshed(js: JsNode) -> None:
 async def follow(js: JsNode, network: Libp2pNetwork) -> None:
     committee, final = certificate()
     frame, heard = encode(final), None
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
 
         async def publish() -> None:
             while True:  # our side grafts at its heartbeat
@@ -82,7 +81,6 @@ async def follow(js: JsNode, network: Libp2pNetwork) -> None:
 
         nursery.start_soon(publish)
         heard = await trio.to_thread.run_sync(js.until, "message")
-        nursery.cancel_scope.cancel()
     assert (heard["topic"], heard["from"]) == (Topic.CERTIFICATES, peer_id_text(id_of(0)))
     message = decode(bytes.fromhex(heard["message"]))
     assert isinstance(message, Certificate)

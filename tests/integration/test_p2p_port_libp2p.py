@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-import trio
 
 from p2p.identity import peer_id_text
 from p2p.port import Limits
@@ -15,7 +14,7 @@ pytestmark = pytest.mark.libp2p
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-async def test_the_libp2p_network_passes_the_port_contract(scenario: Scenario) -> None:
+async def test_the_libp2p_network_passes_the_port_contract(scenario: Scenario, nursery) -> None:
     ports = free_ports(8)
 
     def make(index: int, limits: Limits) -> Node:
@@ -29,6 +28,4 @@ async def test_the_libp2p_network_passes_the_port_contract(scenario: Scenario) -
     def linked(node: Any, peer: bytes) -> bool:
         return bool(node.is_linked(peer))
 
-    async with trio.open_nursery() as nursery:
-        await scenario(Cluster(make, nursery, linked))
-        nursery.cancel_scope.cancel()
+    await scenario(Cluster(make, nursery, linked))

@@ -30,6 +30,7 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from policies import api
 from tests.support.anvil import anvil_binary, chain_of
+from tests.support.blocks import in_background
 from tests.support.bridges.node import executor_of
 from tests.support.policies.network import HUB, VENUE, deploy
 from tests.support.shared_data import ROOT
@@ -82,22 +83,18 @@ async def test_a_transfer_is_attested_and_delivered_once_across_a_restart(anvil_
                 *(book, LaneTraffic(), Metrics()),
                 round_s=0.2,
             )
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(runner.run)
+            async with in_background(runner.run):
                 while [one.state for one in book.all()] != [state]:
                     runner.on_final(object())
                     for anvil in anvils.values():
                         await anvil.mine()
                     await trio.sleep(0.1)
-                nursery.cancel_scope.cancel()
             return runner.quotes
 
-        async with playground.run_bridge(cluster), trio.open_nursery() as nursery:
-            nursery.start_soon(executor.run)
+        async with playground.run_bridge(cluster), in_background(executor.run):
             with fail_after(40):
                 await run_until(ShipmentState.SENT)
                 quotes = await run_until(ShipmentState.ARRIVED)
-            nursery.cancel_scope.cancel()
         balances = []
         for one in spec.chains:
             head = await chains[one.id].head()

@@ -15,6 +15,7 @@ from keeper.chain.index.table import initial_table
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import ChainId
 from keeper.network.duties.bitcoin_payments import BitcoinPayer
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
@@ -137,43 +138,39 @@ def members(tmp_path: Path) -> Members:
     return made
 
 
-async def test_one_payment_of_two_coins_is_signed_once(members: Members, autojump_clock) -> None:
-    async with trio.open_nursery() as nursery:
-        for payer in members.payers:
-            nursery.start_soon(payer.run)
-        await trio.sleep(
-            0.5
-        )  # between two polls, so the nonce offers arrive before the leader asks
-        members.final()
-        await trio.sleep(5)
-        (paid,) = members.daemon.waiting.values()
-        assert len(paid.inputs) == 2
-        # one offer from each other member, then a request to two of them and their two answers
-        assert members.frames == 3 + 2 + 2
-        members.env.block(paid)
-        members.final()
-        await trio.sleep(60)
-        assert len(members.daemon.waiting) == 1
-        nursery.cancel_scope.cancel()
+async def test_one_payment_of_two_coins_is_signed_once(
+    members: Members, autojump_clock, nursery
+) -> None:
+    for payer in members.payers:
+        nursery.start_soon(payer.run)
+    await trio.sleep(0.5)  # between two polls, so the nonce offers arrive before the leader asks
+    members.final()
+    await trio.sleep(5)
+    (paid,) = members.daemon.waiting.values()
+    assert len(paid.inputs) == 2
+    # one offer from each other member, then a request to two of them and their two answers
+    assert members.frames == 3 + 2 + 2
+    members.env.block(paid)
+    members.final()
+    await trio.sleep(60)
+    assert len(members.daemon.waiting) == 1
 
 
-async def test_an_unsigned_payment_is_pending_with_its_cause(members, autojump_clock):
+async def test_an_unsigned_payment_is_pending_with_its_cause(members, autojump_clock, nursery):
     def causes():
         return {work.name: work.cause for work in members.payers[0].pending()}
 
     members.silent |= {1, 2, 3}
-    async with trio.open_nursery() as nursery:
-        for payer in members.payers:
-            nursery.start_soon(payer.run)
-        members.final()
-        await trio.sleep(60)
-        assert causes()["broadcast of a payment"] == "too few members have signed it"
-        members.silent.clear()
-        members.final()
-        await trio.sleep(120)
-        assert list(causes()) == ["payment"]
-        assert "lacks confirmations" in causes()["payment"]
-        nursery.cancel_scope.cancel()
+    for payer in members.payers:
+        nursery.start_soon(payer.run)
+    members.final()
+    await trio.sleep(60)
+    assert causes()["broadcast of a payment"] == "too few members have signed it"
+    members.silent.clear()
+    members.final()
+    await trio.sleep(120)
+    assert list(causes()) == ["payment"]
+    assert "lacks confirmations" in causes()["payment"]
 
 
 async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
@@ -203,16 +200,14 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
 
 
 async def test_the_next_member_leads_if_the_first_is_silent(
-    members: Members, autojump_clock
+    members: Members, autojump_clock, nursery
 ) -> None:
     members.silent = {int.from_bytes(LEAF[:4], "big") % MAX_SIGNERS}
-    async with trio.open_nursery() as nursery:
-        for payer in members.payers:
-            nursery.start_soon(payer.run)
-        members.final()
-        await trio.sleep(20)
-        assert len(members.daemon.waiting) == 1
-        nursery.cancel_scope.cancel()
+    for payer in members.payers:
+        nursery.start_soon(payer.run)
+    members.final()
+    await trio.sleep(20)
+    assert len(members.daemon.waiting) == 1
 
 
 async def test_killed_members_sign_the_same_payment_again(members: Members, autojump_clock) -> None:
@@ -220,33 +215,32 @@ async def test_killed_members_sign_the_same_payment_again(members: Members, auto
     members.final()
     members.payers = [members.begin(at) for at in range(MAX_SIGNERS)]
     for _ in range(2):
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             for payer in members.payers:
                 nursery.start_soon(payer.run)
             members.final()
             await trio.sleep(40)
-            nursery.cancel_scope.cancel()
         assert len(members.daemon.waiting) == 1
         members.payers = [members.begin(at) for at in range(MAX_SIGNERS)]
 
 
-async def test_a_fee_bump_replaces_the_first_transaction(members: Members, autojump_clock) -> None:
-    async with trio.open_nursery() as nursery:
-        for payer in members.payers:
-            nursery.start_soon(payer.run)
+async def test_a_fee_bump_replaces_the_first_transaction(
+    members: Members, autojump_clock, nursery
+) -> None:
+    for payer in members.payers:
+        nursery.start_soon(payer.run)
+    members.final()
+    await trio.sleep(5)
+    (first,) = members.daemon.waiting.values()
+    members.daemon.waiting.clear()  # daemons evict a transaction that is replaced by fee
+    for _ in range(8):
+        members.env.block()
         members.final()
-        await trio.sleep(5)
-        (first,) = members.daemon.waiting.values()
-        members.daemon.waiting.clear()  # daemons evict a transaction that is replaced by fee
-        for _ in range(8):
-            members.env.block()
-            members.final()
-        await trio.sleep(20)
-        (second,) = members.daemon.waiting.values()
-        assert first.txid != second.txid
-        assert first.inputs == second.inputs
-        assert first.outputs[0] == second.outputs[0]
-        nursery.cancel_scope.cancel()
+    await trio.sleep(20)
+    (second,) = members.daemon.waiting.values()
+    assert first.txid != second.txid
+    assert first.inputs == second.inputs
+    assert first.outputs[0] == second.outputs[0]
 
 
 async def test_a_full_mempool_gets_a_dearer_parent_and_then_its_children(tmp_path, autojump_clock):
@@ -258,7 +252,7 @@ async def test_a_full_mempool_gets_a_dearer_parent_and_then_its_children(tmp_pat
         env.block()
     env.decide(LEAF, "Release", 0, COIN // 10, PAYEE)
     members.daemon.min_rate = 2 * env.rate
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         for payer in members.payers:
             nursery.start_soon(payer.run)
         for _ in range(200):
@@ -267,7 +261,6 @@ async def test_a_full_mempool_gets_a_dearer_parent_and_then_its_children(tmp_pat
             env.block()
             if len(members.daemon.waiting) > 1:
                 break
-        nursery.cancel_scope.cancel()
     parent, child = members.daemon.waiting.values()
     assert (parent.outputs[0].value, child.inputs[0].outpoint.txid) == (COIN // 10, parent.txid)
     env.block(parent, child)
@@ -276,7 +269,7 @@ async def test_a_full_mempool_gets_a_dearer_parent_and_then_its_children(tmp_pat
 
 
 async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
-    tmp_path: Path, autojump_clock
+    tmp_path: Path, autojump_clock, nursery
 ) -> None:
     env = CoinEnv()
     members = Members(tmp_path, env, epoch=2)
@@ -284,19 +277,17 @@ async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
     env.block(env.pay((0, 3 * COIN), (1, COIN)))
     env.key(members.key(2))
     env.decide(LEAF, "Release", 0, COIN, PAYEE)
-    async with trio.open_nursery() as nursery:
-        for payer in members.payers:
-            nursery.start_soon(payer.run)
-        members.final()
-        await trio.sleep(30)
-        release, sweep = sorted(members.daemon.waiting.values(), key=lambda t: -len(t.outputs))
-        assert (len(release.outputs), len(sweep.outputs)) == (3, 1)
-        env.block(release, sweep)
-        members.daemon.waiting.clear()
-        assert {c.committee for member in (0, 1) for c in env.coins(member)} == {members.key(2)}
-        env.decide(b"\x02" * 32, "Release", 1, COIN // 2, PAYEE)
-        members.final()
-        await trio.sleep(30)
-        (second,) = members.daemon.waiting.values()
-        assert len(second.inputs) == 1
-        nursery.cancel_scope.cancel()
+    for payer in members.payers:
+        nursery.start_soon(payer.run)
+    members.final()
+    await trio.sleep(30)
+    release, sweep = sorted(members.daemon.waiting.values(), key=lambda t: -len(t.outputs))
+    assert (len(release.outputs), len(sweep.outputs)) == (3, 1)
+    env.block(release, sweep)
+    members.daemon.waiting.clear()
+    assert {c.committee for member in (0, 1) for c in env.coins(member)} == {members.key(2)}
+    env.decide(b"\x02" * 32, "Release", 1, COIN // 2, PAYEE)
+    members.final()
+    await trio.sleep(30)
+    (second,) = members.daemon.waiting.values()
+    assert len(second.inputs) == 1

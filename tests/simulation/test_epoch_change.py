@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.contracts.records.committee import Epoch
 from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.ceremony import (
@@ -124,12 +125,11 @@ class EpochCluster:
 def run(play: Callable[[EpochCluster], Awaitable[None]], seed: int = 1) -> None:
     async def main() -> None:
         env = SimulatedWire(seed)
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             await nursery.start(env.run)
             hall = EpochCluster(nursery, env)
             await hall.open()
             await play(hall)
-            nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
@@ -276,13 +276,12 @@ async def pump(network: SimulatedNetwork, ceremony: KeyCeremony) -> None:
 async def generate_keys(hall: EpochCluster, chosen: Committee) -> list[GeneratedKey]:
     """Run key generation and return each member's result."""
     ceremonies = [KeyCeremony(chosen, keys_of(i), hall.networks[i]) for i in range(chosen.size)]
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         for index, ceremony in enumerate(ceremonies):
             nursery.start_soon(pump, hall.networks[index], ceremony)
             nursery.start_soon(ceremony.run)
         for ceremony in ceremonies:
             await ceremony.done.wait()
-        nursery.cancel_scope.cancel()
     generated = [ceremony.result for ceremony in ceremonies if ceremony.result is not None]
     assert len(generated) == chosen.size
     return generated

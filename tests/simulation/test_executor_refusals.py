@@ -10,6 +10,7 @@ from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.contracts.standby import FILL_GAS
 from keeper.transactions import executor
 from keeper.transactions.fees import FeeOffer
@@ -17,7 +18,7 @@ from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, Tran
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import SenderRole, TaskState
 from keeper.transactions.signing.signer import UnsignedTransaction, unsigned_of
-from tests.simulation.test_executor_senders import CHAIN, SIGNERS, make_request, rig, sent
+from tests.simulation.test_executor_senders import CHAIN, SIGNERS, Rig, make_request, rig
 
 GWEI = 10**9
 URGENT = SIGNERS[SenderRole.URGENT]
@@ -39,18 +40,17 @@ async def obstructed(at, request):
 
 
 async def test_an_offer_is_lowered_to_the_balance():
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         balance, at.chain.base_fee = await fund(at, 25), 20 * GWEI
         nursery.start_soon(at.executor.submit, make_request(1))
-        (attempt,) = (await sent(at, make_request(1))).attempts
+        (attempt,) = (await at.sent(make_request(1))).attempts
         assert attempt.gas * attempt.offer.max_fee <= balance
         await at.block()
         assert at.state(make_request(1)) is TaskState.MINED
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_task_waits_out_a_spike_that_it_cannot_pay_without_taking_a_nonce():
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         await fund(at, 5)
         at.chain.base_fee = 20 * GWEI
         await at.block()
@@ -62,24 +62,22 @@ async def test_a_task_waits_out_a_spike_that_it_cannot_pay_without_taking_a_nonc
         await at.block(2)
         assert at.state(make_request(1)) is TaskState.MINED
         assert at.executor.obstacles() == {}
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(("blocks_another", "urgent"), [(False, True), (True, False), (True, True)])
 @pytest.mark.slow
 async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_another, urgent):
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         balance, at.chain.base_fee = await fund(at, 1_000), GWEI
         small = replace(make_request(1), fee_cap=balance // 100, urgent=urgent)
         large = replace(make_request(2), fee_cap=balance)
         for request in (small, large) if blocks_another else (small,):
             nursery.start_soon(at.executor.submit, request)
-            await sent(at, request)
+            await at.sent(request)
         at.chain.base_fee = 50 * GWEI
         await at.block(10)
         assert at.ledger.task(small.key).attempts[-1].cancels is (blocks_another and urgent)
         assert await at.chain.nonce(URGENT.address) == 2 * (blocks_another and urgent)
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("min_gas", [0, FILL_GAS])
@@ -101,7 +99,7 @@ async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(
             for number in range(MAX_IN_FLIGHT)
         ]
         at.ledger.apply(map(NewTask, small), 0)
-        await (sent if are_signed else obstructed)(at, small[-1])
+        await (Rig.sent if are_signed else obstructed)(at, small[-1])
         at.chain.base_fee = 50 * GWEI
         at.ledger.apply([NewTask(fill)], 0)
         await at.block(5)
@@ -138,7 +136,7 @@ async def test_the_cap_of_a_fill_pays_for_the_tasks_that_block_it(count, balance
     async with rig() as at:
         at.chain.state.balances[URGENT.address] = balance_gwei * unit
         at.ledger.apply(map(NewTask, trades), 0)
-        await sent(at, trades[-1])
+        await at.sent(trades[-1])
         at.chain.base_fee = 50 * GWEI
         at.ledger.apply([NewTask(fill)], 0)
         await at.block(5)
@@ -163,7 +161,7 @@ async def test_a_restart_keeps_the_gas_floor_and_the_urgency_of_a_task():
     large = make_request(2, role)
     TransactionLedger(store).apply([NewTask(small), NewTask(large)], 0)
     async with rig(store=store) as at:
-        (first,), (second,) = [(await sent(at, one)).attempts for one in (small, large)]
+        (first,), (second,) = [(await at.sent(one)).attempts for one in (small, large)]
         assert (first.gas, first.offer.tip > second.offer.tip) == (FILL_GAS, True)
         at.chain.base_fee = 50 * GWEI
         await at.block(10)
@@ -173,17 +171,16 @@ async def test_a_restart_keeps_the_gas_floor_and_the_urgency_of_a_task():
 
 async def test_the_replacements_of_one_round_share_the_balance():
     requests = [make_request(index) for index in (1, 2, 3)]
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         balance, at.chain.base_fee = await fund(at, 60), GWEI
         for request in requests:
             nursery.start_soon(at.executor.submit, request)
-            await sent(at, request)
+            await at.sent(request)
         at.chain.base_fee = 20 * GWEI
         while len(at.ledger.task(requests[0].key).attempts) == 1:
             await at.block()
         newest = [at.ledger.task(request.key).attempts[-1] for request in requests]
         assert sum(one.gas * one.offer.max_fee for one in newest) <= balance * 11 // 10
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("is_signed", [False, True])
@@ -192,12 +189,12 @@ async def test_an_approval_does_not_use_up_the_gas_of_its_dependent_call_in_a_sp
     is_signed, monkeypatch
 ):
     approval, repayment = make_request(1), make_request(2)
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         approval_gas = await fund(at, 100) // (100 * GWEI)
         monkeypatch.setattr(executor, "dependent_gas", lambda *_: 6 * approval_gas)
         at.chain.base_fee = GWEI if is_signed else 90 * GWEI
         nursery.start_soon(at.executor.submit_together, [approval, repayment])
-        await (sent(at, repayment) if is_signed else obstructed(at, approval))
+        await (at.sent(repayment) if is_signed else obstructed(at, approval))
         at.chain.base_fee = 90 * GWEI
         await at.block(8)
         assert await at.chain.nonce(URGENT.address) == 0
@@ -205,7 +202,6 @@ async def test_an_approval_does_not_use_up_the_gas_of_its_dependent_call_in_a_sp
         at.chain.base_fee = GWEI
         await at.block(3)
         assert at.ledger.task(repayment.key).outcome.succeeded
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
@@ -217,7 +213,7 @@ async def test_an_unaffordable_transaction_of_an_earlier_run_is_signed_again(can
     signed = SignedTransaction(request.key, URGENT.address, 0, attempt)
     TransactionLedger(store).apply([NewTask(request), signed], 0)
     async with rig(store=store) as at:
-        await sent(at, request)
+        await at.sent(request)
         await at.block()
         task = at.ledger.task(request.key)
         assert (task.state, task.outcome.succeeded) == (TaskState.MINED, not cancelled)
@@ -255,7 +251,7 @@ async def test_an_unaffordable_transaction_of_an_earlier_run_is_signed_again(can
 )
 @pytest.mark.slow
 async def test_a_refused_transaction_is_shown_and_signed_again(message, reason, accepts):
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         submit, request, is_open = at.chain.submit, make_request(1), False
 
         async def picky(raw):
@@ -276,19 +272,17 @@ async def test_a_refused_transaction_is_shown_and_signed_again(message, reason, 
         await at.block(3)
         assert at.ledger.task(request.key).outcome.succeeded
         assert at.executor.obstacles() == {}
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
 async def test_a_transaction_that_stays_unmined_is_replaced_ever_more_rarely():
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         nursery.start_soon(at.executor.submit, make_request(1))
-        await sent(at, make_request(1))
+        await at.sent(make_request(1))
         for _ in range(40):
             at.chain.mine(empty=True)
             await at.settle()
         assert 5 <= len(at.ledger.task(make_request(1).key).attempts) <= 8
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(
@@ -305,7 +299,7 @@ async def test_a_transaction_that_stays_unmined_is_replaced_ever_more_rarely():
 async def test_a_sender_is_stalled_from_15_seconds_without_progress_until_its_task_is_mined(
     mock_clock, fault, blocks, cause
 ):
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         submit, request = at.chain.submit, make_request(1, fee_cap=10**6 * GWEI)
 
         async def failing(raw):
@@ -319,7 +313,7 @@ async def test_a_sender_is_stalled_from_15_seconds_without_progress_until_its_ta
         at.chain.base_fee = {"no gas": 5, "over the cap": 1_000}.get(fault, 1) * GWEI
         await at.block()
         nursery.start_soon(at.executor.submit, request)
-        await (sent if fault == "dropped" else obstructed)(at, request)
+        await (Rig.sent if fault == "dropped" else obstructed)(at, request)
         await at.block(blocks)
         await at.settle()
         mock_clock.jump(14)
@@ -332,13 +326,12 @@ async def test_a_sender_is_stalled_from_15_seconds_without_progress_until_its_ta
         await at.block(3)
         assert at.ledger.task(request.key).outcome.succeeded
         assert at.executor.stalls() == {}
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("between", ["nothing", "a mined task", "a quiet minute"])
 @pytest.mark.slow
 async def test_the_stuck_time_of_an_expired_task_counts_for_the_next(mock_clock, between):
-    async with rig(limit_s=100) as at, trio.open_nursery() as nursery:
+    async with rig(limit_s=100) as at, background_tasks() as nursery:
         submit = at.chain.submit
 
         async def refuse(raw):
@@ -361,18 +354,17 @@ async def test_the_stuck_time_of_an_expired_task_counts_for_the_next(mock_clock,
         assert at.ledger.task(first.key).outcome.reason is Reason.PAST_DEADLINE
         if between == "a mined task":
             nursery.start_soon(at.executor.submit, make_request(2))
-            await sent(at, make_request(2))
+            await at.sent(make_request(2))
             await at.block(3)
         mock_clock.jump(60 if between == "a quiet minute" else 0)
         await stuck_for_10_s(make_request(3))
         assert list(at.executor.stalls()) == ([CHAIN] if between == "nothing" else [])
-        nursery.cancel_scope.cancel()
 
 
 async def test_missing_receipts_alone_do_not_close_a_mined_task():
     async with rig() as at, trio.open_nursery() as nursery:
         nursery.start_soon(at.executor.submit, make_request(1))
-        await sent(at, make_request(1))
+        await at.sent(make_request(1))
         receipts = at.chain.receipts
 
         async def none(transactions):
@@ -403,10 +395,10 @@ def test_rejections_are_classified(message, kind):
 
 
 async def test_an_underpriced_transaction_costs_no_second_read_of_the_head(monkeypatch):
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         await fund(at, 5)
         nursery.start_soon(at.executor.submit, make_request(1))
-        await sent(at, make_request(1))
+        await at.sent(make_request(1))
         blocks, balances = [], at.chain.balances
 
         async def recorded(accounts, block=None):
@@ -418,7 +410,6 @@ async def test_an_underpriced_transaction_costs_no_second_read_of_the_head(monke
         await at.block(8)
         assert blocks
         assert None not in blocks
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("lost", [1, MAX_IN_FLIGHT + 2])
@@ -440,7 +431,7 @@ async def test_the_nonces_of_reverted_final_blocks_are_used_again(lost):
 
 
 async def test_a_gas_limit_covers_the_call_again_after_the_price_of_data_has_risen():
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         submit, simulate, request, data_gas = at.chain.submit, at.chain.simulate, make_request(1), 0
         call_gas = (await simulate(Call(request.to, request.data, URGENT.address))).gas
 
@@ -457,6 +448,5 @@ async def test_a_gas_limit_covers_the_call_again_after_the_price_of_data_has_ris
 
         at.chain.submit, at.chain.simulate = accept_what_covers_the_data, estimate
         nursery.start_soon(at.executor.submit, request)
-        _, second = (await sent(at, request)).attempts
+        _, second = (await at.sent(request)).attempts
         assert second.gas >= data_gas + call_gas
-        nursery.cancel_scope.cancel()

@@ -19,6 +19,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.executor import Executor
@@ -34,6 +35,7 @@ from keeper.transactions.request import (
     TransactionRequest,
 )
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction, call_of
+from tests.support.blocks import in_background
 from tests.support.chain_ports import ECHO, ETH, echo
 
 CHAIN = ChainId(7)
@@ -73,6 +75,19 @@ class Rig:
         task = self.ledger.task(request.key)
         return None if task is None else task.state
 
+    async def until(self, state: TaskState, *requests: TransactionRequest) -> None:
+        while any(self.state(request) is not state for request in requests):
+            await self.settle()
+
+    async def sent(self, request: TransactionRequest):
+        await self.until(TaskState.SENT, request)
+        return self.ledger.task(request.key)
+
+    async def send(self, nursery: trio.Nursery, request: TransactionRequest):
+        """Submit a request in the background, and return its task once that is sent."""
+        nursery.start_soon(self.executor.submit, request)
+        return await self.sent(request)
+
 
 @asynccontextmanager
 async def rig(
@@ -89,11 +104,9 @@ async def rig(
     chain.mine(2)
     keys = {(CHAIN, role): (lambda i=i: mnemonic_key(i)) for i, role in enumerate(SenderRole)}
     executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60, **options)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(executor.run)
+    async with in_background(executor.run):
         with trio.fail_after(limit_s):
             yield Rig(own, chain, executor)
-        nursery.cancel_scope.cancel()
     if store is None:
         own.close()
 
@@ -141,12 +154,9 @@ async def test_an_exclusive_task_outbids_the_median_tip_only_in_full_blocks(
 
     monkeypatch.setattr(SimulatedChain, "fees", fees)
     task = make_request(1, exclusive=exclusive)
-    async with rig() as at, trio.open_nursery() as nursery:
-        nursery.start_soon(at.executor.submit, task)
-        while at.state(task) is not TaskState.SENT:
-            await at.settle()
+    async with rig() as at, background_tasks() as nursery:
+        await at.send(nursery, task)
         assert at.ledger.task(task.key).attempts[0].offer.tip == tip
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
@@ -159,22 +169,19 @@ async def test_the_receipts_of_one_block_are_stored_in_one_commit(monkeypatch):
 
     monkeypatch.setattr(TransactionLedger, "apply", counted)
     tasks = [make_request(number) for number in range(MAX_IN_FLIGHT)]
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         for task in tasks:
             nursery.start_soon(at.executor.submit, task)
-        while any(at.state(task) is not TaskState.SENT for task in tasks):
-            await at.settle()
+        await at.until(TaskState.SENT, *tasks)
         await at.settle()
         await at.block()
-        while any(at.state(task) is not TaskState.MINED for task in tasks):
-            await at.settle()
+        await at.until(TaskState.MINED, *tasks)
         assert [TaskState.MINED] * MAX_IN_FLIGHT in commits
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
 async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         stuck = [make_request(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
         for task in stuck:
             nursery.start_soon(at.executor.submit, task)
@@ -184,19 +191,16 @@ async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> N
         await at.block(3)
         before = (await at.chain.head()).ref.number
         urgent = make_request(1_000)
-        nursery.start_soon(at.executor.submit, urgent)
-        while at.state(urgent) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, urgent)
         await at.block()
         receipt = await at.chain.receipt(at.ledger.task(urgent.key).attempts[-1].hash)  # type: ignore[union-attr]
         assert receipt is not None
         assert receipt.block.number == before + 1
         assert await at.chain.nonce(SIGNERS[SenderRole.HOUSEKEEPING].address) == 0
-        nursery.cancel_scope.cancel()
 
 
 async def test_small_urgent_stakes_delay_neither_a_large_one_nor_a_task_without_one() -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         small = [make_request(n, urgent=True, stake_uusd=1) for n in range(3 * MAX_IN_FLIGHT)]
         later = [make_request(1_000), make_request(1_001, stake_uusd=2)]
         for requests in (small, later):
@@ -207,7 +211,6 @@ async def test_small_urgent_stakes_delay_neither_a_large_one_nor_a_task_without_
         while sum(at.state(task) is TaskState.SENT for task in small + later) < MAX_IN_FLIGHT:
             await at.settle()
         assert [at.state(task) for task in later] == [TaskState.SENT] * 2
-        nursery.cancel_scope.cancel()
 
 
 async def stored(at, nursery, requests) -> None:
@@ -219,22 +222,20 @@ async def stored(at, nursery, requests) -> None:
 
 
 async def test_small_stakes_that_a_gas_spike_holds_give_way_to_a_large_one() -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         terms = {"urgent": True, "stake_uusd": 1, "fee_cap": Wei(10**14)}
         small = [make_request(n, **terms) for n in range(MAX_IN_FLIGHT)]
         await stored(at, nursery, small)
-        while not all(at.state(task) is TaskState.SENT for task in small):
-            await at.settle()
+        await at.until(TaskState.SENT, *small)
         at.chain.base_fee = Wei(50 * 10**9)
         large = make_request(1_000, stake_uusd=1_000)
         await stored(at, nursery, [large])
         await at.block(8)
         assert at.ledger.task(large.key).outcome.succeeded
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_large_stake_keeps_its_rank_after_it_was_too_expensive() -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         usual = at.chain.base_fee
         at.chain.base_fee = Wei(usual * 10**4)
         await at.block()
@@ -249,16 +250,13 @@ async def test_a_large_stake_keeps_its_rank_after_it_was_too_expensive() -> None
             await at.block()
         await at.settle()
         assert at.state(large) is not TaskState.PLANNED
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_reverted_receipt_is_reported_as_a_failure() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         request = make_request(2, to=FUSED)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
-        at.chain.contracts[FUSED] = lambda frame: fused_now()
+        await at.send(nursery, request)
+        at.chain.contracts[FUSED] = fused_now
         await at.block(4)
         outcome = await at.executor.wait(request.key)
         assert (outcome.status, outcome.reason) == (Status.REVERTED, Reason.REVERTED)
@@ -266,21 +264,17 @@ async def test_a_reverted_receipt_is_reported_as_a_failure() -> None:
         assert outcome.fee > 0
 
 
-def fused_now() -> bytes:
+def fused_now(frame: CallFrame) -> bytes:
     raise Reverted
 
 
 async def test_a_fee_cap_in_dollars_follows_the_gas_token_price() -> None:
     """A fixed cap of 0.05 tokens would pay for nothing if the token is worth 20 cents."""
-    async with rig(native_price=lambda _: 20_000_000) as at, trio.open_nursery() as nursery:
+    async with rig(native_price=lambda _: 20_000_000) as at, background_tasks() as nursery:
         request = make_request(17, fee_cap=Wei(1), cap_usd=3)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
-        task = at.ledger.task(request.key)
+        task = await at.send(nursery, request)
         assert task is not None
         assert task.request.fee_cap == 15 * ETH
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_call_that_would_revert_never_takes_a_nonce() -> None:
@@ -296,9 +290,8 @@ async def test_a_call_is_simulated_again_right_before_signing() -> None:
         at.chain.mine()  # the sender notices the later fall by the head's base fee
         request = make_request(4, to=FUSED, fee_cap=Wei(10**15))
         nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.PLANNED:
-            await at.settle()
-        at.chain.contracts[FUSED] = lambda frame: fused_now()
+        await at.until(TaskState.PLANNED, request)
+        at.chain.contracts[FUSED] = fused_now
         at.chain.base_fee = Wei(10**9)
         await at.block()
         outcome = await at.executor.wait(request.key)
@@ -309,27 +302,23 @@ async def test_a_call_is_simulated_again_right_before_signing() -> None:
 async def test_the_gas_limit_is_capped_below_the_block_gas_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
 
         async def endless(call: Call, ref: BlockRef | None = None) -> Simulation:
             return Simulation(True, b"", 10**15)
 
         monkeypatch.setattr(at.chain, "simulate", endless)
         request = make_request(16)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
-        task = at.ledger.task(request.key)
+        task = await at.send(nursery, request)
         assert task is not None
         assert task.attempts[0].gas == 2**24 < (await at.chain.head()).gas_limit
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("amsterdam", [False, True])
 async def test_an_estimate_above_the_transaction_gas_cap_counts_only_under_amsterdam(
     amsterdam: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         fees = replace(await at.chain.fees(), amsterdam=amsterdam)
 
         async def expensive(call: Call, ref: BlockRef | None = None) -> Simulation:
@@ -341,19 +330,14 @@ async def test_an_estimate_above_the_transaction_gas_cap_counts_only_under_amste
         monkeypatch.setattr(at.chain, "simulate", expensive)
         monkeypatch.setattr(at.chain, "fees", current_fees)
         request = make_request(16)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         assert (at.ledger.task(request.key).attempts[0].gas >= 20_000_000) is amsterdam
-        nursery.cancel_scope.cancel()
 
 
 async def test_after_a_reorg_the_same_transaction_is_broadcast_again() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         request = make_request(5, SenderRole.SETTLEMENT)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         await at.block()
         assert at.state(request) is TaskState.MINED
         at.chain.reorg(1)
@@ -374,9 +358,7 @@ async def test_after_a_reorg_the_same_transaction_is_broadcast_again() -> None:
 async def test_a_stuck_transaction_is_replaced_within_its_fee_cap() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         request = make_request(6)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         at.chain.base_fee = Wei(100 * 10**9)
         await at.block(2)
         assert (await at.executor.wait(request.key, wait_for_finality=False)).succeeded
@@ -404,9 +386,7 @@ async def test_a_stuck_transaction_is_replaced_when_no_endpoint_shows_its_mempoo
 
         monkeypatch.setattr(at.chain, "known", known)
         request = make_request(21)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         at.chain.mine(3, empty=True)  # others pay more
         await at.settle()
         task = at.ledger.task(request.key)
@@ -420,9 +400,7 @@ async def test_a_transaction_past_its_deadline_is_cancelled() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         head = (await at.chain.head()).ref.number
         request = make_request(7, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         at.chain.base_fee = Wei(50 * 10**9)
         await at.block(3)
         at.chain.base_fee = Wei(10**9)
@@ -431,9 +409,7 @@ async def test_a_transaction_past_its_deadline_is_cancelled() -> None:
         assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
         assert (await at.chain.proof(ECHO, [0], await at.chain.head())).slots == ((0, 0),)
         following = make_request(8)
-        nursery.start_soon(at.executor.submit, following)
-        while at.state(following) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, following)
         await at.block(3)
         assert (await at.executor.wait(following.key)).succeeded
 
@@ -449,8 +425,7 @@ async def test_a_caller_that_waits_for_inclusion_learns_of_a_cancellation_before
             told.append(await at.executor.submit(request, wait_for_finality=False))
 
         nursery.start_soon(send)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.sent(request)
         at.chain.base_fee = Wei(50 * 10**9)
         await at.block(3)
         at.chain.base_fee = Wei(10**9)
@@ -490,9 +465,7 @@ async def outsider_takes_the_nonce(at: Rig) -> None:
 async def test_a_foreign_transaction_with_our_nonce_is_detected() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         request = make_request(11)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         await outsider_takes_the_nonce(at)
         while at.state(request) is TaskState.SENT:
             await at.block()
@@ -513,9 +486,7 @@ async def test_a_foreign_transaction_is_detected_when_old_state_is_pruned(
 
         monkeypatch.setattr(at.chain, "nonce", nonce)
         request, following = make_request(18), make_request(19)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         await outsider_takes_the_nonce(at)
         nursery.start_soon(at.executor.submit, following)
         while at.state(request) is TaskState.SENT or at.state(following) is not TaskState.FINAL:
@@ -535,9 +506,7 @@ async def test_a_late_receipt_is_not_mistaken_for_a_foreign_transaction(
 
         monkeypatch.setattr(at.chain, "receipts", receipts)
         request = make_request(20)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         lags = True
         await at.block(3)  # the transaction's block is final by now
         assert at.state(request) is TaskState.SENT
@@ -551,17 +520,14 @@ async def test_a_task_whose_effect_is_already_on_chain_is_not_sent() -> None:
         at.chain.base_fee = Wei(10**12)
         request = make_request(12, fee_cap=Wei(10**15), effect=Effect(ECHO, b"done", b"done"))
         nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SUPERSEDED:
-            await at.settle()
+        await at.until(TaskState.SUPERSEDED, request)
         assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
 async def test_an_endpoint_outage_loses_no_task() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         request = make_request(13)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         at.chain.broken = RemoteFault("endpoints", Reason.NO_QUORUM)
         await at.block(2)
         assert at.state(request) is TaskState.SENT
@@ -589,12 +555,6 @@ async def test_no_signer_is_created_outside_live_mode(
             assert (await at.executor.submit(make_request(15, data=b""))).reason is Reason.REVERTED
 
 
-async def sent(at: Rig, request: TransactionRequest):
-    while at.state(request) is not TaskState.SENT:
-        await at.settle()
-    return at.ledger.task(request.key)
-
-
 async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeypatch) -> None:
     """The first attempt, a replacement and a cancellation, which sends nothing to the target."""
     async with rig() as at, trio.open_nursery() as nursery:
@@ -606,8 +566,7 @@ async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeyp
             return await submit(raw)
 
         monkeypatch.setattr(at.chain, "submit", checked)
-        nursery.start_soon(at.executor.submit, request)
-        await sent(at, request)
+        await at.send(nursery, request)
         while not at.ledger.task(request.key).attempts[-1].cancels:
             at.chain.mine(empty=True)
             await at.settle()
@@ -619,16 +578,14 @@ async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeyp
 
 
 async def test_a_reported_base_fee_below_the_head_blocks_is_ignored(monkeypatch) -> None:
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
 
         async def too_low() -> Fees:
             return Fees(Wei(1), Wei(1))
 
         monkeypatch.setattr(at.chain, "fees", too_low)
-        nursery.start_soon(at.executor.submit, make_request(31))
-        task = await sent(at, make_request(31))
+        task = await at.send(nursery, make_request(31))
         assert task.attempts[0].offer.max_fee >= 2 * at.chain.base_fee
-        nursery.cancel_scope.cancel()
 
 
 def gate(frame: CallFrame) -> bytes:
@@ -645,10 +602,10 @@ async def test_without_state_overrides_a_dependent_call_is_estimated_after_the_f
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.contracts[FUSED] = gate
         nursery.start_soon(at.executor.submit_together, pair)
-        await sent(at, pair[0])
+        await at.sent(pair[0])
         assert at.state(pair[1]) is TaskState.PLANNED
         await at.block()
-        assert (await sent(at, pair[1])).nonce == 1
+        assert (await at.sent(pair[1])).nonce == 1
         await at.block(4)
         first, second = await at.executor.submit_together(pair)
         assert (first.succeeded, second.succeeded, first.block + 1) == (True, True, second.block)
@@ -658,8 +615,7 @@ async def test_without_state_overrides_a_dependent_call_is_estimated_after_the_f
 async def test_a_receipt_updates_the_estimate_of_its_kind() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         delivery = make_request(36, kind=CallKind.BRIDGE_DELIVERY, bridge=b"b")
-        nursery.start_soon(at.executor.submit, delivery)
-        task = await sent(at, delivery)
+        task = await at.send(nursery, delivery)
         await at.block(4)
         receipt = await at.chain.receipt(task.attempts[0].hash)
         assert receipt is not None
@@ -695,9 +651,8 @@ async def lose_a_race(
     at: Rig, nursery: trio.Nursery, lost: TransactionRequest, *behind: TransactionRequest
 ) -> None:
     for task in (lost, *behind):
-        nursery.start_soon(at.executor.submit, task)
-        await sent(at, task)
-    at.chain.contracts[FUSED] = lambda frame: fused_now()
+        await at.send(nursery, task)
+    at.chain.contracts[FUSED] = fused_now
     await at.block()
     outcome = await at.executor.wait(lost.key, wait_for_finality=False)
     assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.REVERTED)
@@ -705,10 +660,9 @@ async def lose_a_race(
 
 async def test_one_failed_simulation_releases_no_nonce(monkeypatch: pytest.MonkeyPatch) -> None:
     task, results = make_request(36, to=FUSED), []
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         behind_a_relay(at.chain)
-        nursery.start_soon(at.executor.submit, task)
-        await sent(at, task)
+        await at.send(nursery, task)
         simulate = at.chain.simulate
 
         async def fails_once(*arguments):
@@ -719,7 +673,6 @@ async def test_one_failed_simulation_releases_no_nonce(monkeypatch: pytest.Monke
         await at.block(2)
         assert results
         assert not at.ledger.task(task.key).released
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_lost_race_through_a_relay_gives_its_nonce_to_the_next_task() -> None:
@@ -727,8 +680,7 @@ async def test_a_lost_race_through_a_relay_gives_its_nonce_to_the_next_task() ->
     async with rig() as at, trio.open_nursery() as nursery:
         behind_a_relay(at.chain)
         await lose_a_race(at, nursery, lost)
-        nursery.start_soon(at.executor.submit, following)
-        assert (await sent(at, following)).nonce == 0
+        assert (await at.send(nursery, following)).nonce == 0
         await at.block()
         assert at.state(following) is TaskState.MINED
         await at.block(5)
@@ -740,10 +692,9 @@ async def test_a_relayed_transaction_that_would_run_out_of_gas_releases_its_nonc
     excess: int, released: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request = make_request(42, to=FUSED)
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         behind_a_relay(at.chain)
-        nursery.start_soon(at.executor.submit, request)
-        limit = (await sent(at, request)).attempts[-1].gas
+        limit = (await at.send(nursery, request)).attempts[-1].gas
 
         async def dearer(call: Call, ref: BlockRef | None = None) -> Simulation:
             return Simulation(ok=True, output=b"", gas=limit + excess)
@@ -751,7 +702,6 @@ async def test_a_relayed_transaction_that_would_run_out_of_gas_releases_its_nonc
         monkeypatch.setattr(at.chain, "simulate", dearer)
         await at.block()
         assert at.ledger.task(request.key).released is released
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_released_nonce_that_blocks_another_task_is_cancelled_publicly() -> None:
@@ -767,16 +717,14 @@ async def test_a_released_nonce_that_blocks_another_task_is_cancelled_publicly()
 
 async def test_the_cancellation_of_a_lost_transaction_is_followed_without_a_pause() -> None:
     lost = make_request(41, to=FUSED, deadline=6)
-    async with rig() as at, trio.open_nursery() as nursery:
+    async with rig() as at, background_tasks() as nursery:
         behind_a_relay(at.chain)
-        nursery.start_soon(at.executor.submit, lost)
-        await sent(at, lost)
+        await at.send(nursery, lost)
         worker = at.executor._workers[CHAIN, lost.role]
         while not at.ledger.task(lost.key).attempts[-1].cancels:
             failed = worker._signed.lookups.failures
             await at.block()
         assert worker._signed.lookups.failures <= failed, "the count has begun again"
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_released_transaction_that_is_mined_after_all_is_recorded() -> None:
@@ -798,8 +746,7 @@ async def test_a_task_whose_simulation_keeps_failing_is_logged_and_dropped_with_
         at.chain.base_fee = Wei(10**15)  # above the fee cap, so the task stays planned
         await at.block()
         nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.PLANNED:
-            await at.settle()
+        await at.until(TaskState.PLANNED, request)
 
         async def failing(call: Call, ref: BlockRef | None = None) -> Simulation:
             raise RemoteFault("endpoints", Reason.NO_QUORUM, "no estimate")
@@ -834,9 +781,7 @@ async def test_a_fee_is_raised_while_the_node_indexes_transactions(monkeypatch) 
     async with rig() as at, trio.open_nursery() as nursery:
         start_indexing(at, monkeypatch)
         request = make_request(1)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         at.chain.base_fee *= 10
         while at.state(request) is not TaskState.FINAL:
             await at.block()
@@ -848,9 +793,7 @@ async def test_a_fee_is_raised_while_the_node_indexes_transactions(monkeypatch) 
 async def test_an_incomplete_index_proves_no_displacement_and_stops_no_other_task(monkeypatch):
     async with rig() as at, trio.open_nursery() as nursery:
         request, following = make_request(1), make_request(2)
-        nursery.start_soon(at.executor.submit, request)
-        while at.state(request) is not TaskState.SENT:
-            await at.settle()
+        await at.send(nursery, request)
         with monkeypatch.context() as patch:
             start_indexing(at, patch)
             await outsider_takes_the_nonce(at)

@@ -129,6 +129,7 @@ class Node:
     """One run of the node process, from start to exit."""
 
     env: WarpEnv
+    clock: Clock
     router: RoutingRunner
     policy: Fixed
     ledger: TransactionLedger
@@ -136,16 +137,20 @@ class Node:
     nursery: trio.Nursery
     metrics: Metrics
 
-    async def round(self, clock: Clock, seconds: float = 5.0, deliver: bool = False) -> None:
+    async def round(self, seconds: float = 5.0, deliver: bool = False) -> None:
         """Mine a block, let the executor work, and run one round of the router."""
         self.env.mine()
-        clock.now += seconds
+        self.clock.now += seconds
         if deliver:
             await self.env.deliver()
         await self.settle()
         self.router.on_final(object())  # `show` does not read the snapshot
         await self.router.step(self.nursery)
         await self.settle()
+
+    async def rounds(self, count: int, deliver: bool = False) -> None:
+        for _ in range(count):
+            await self.round(deliver=deliver)
 
     async def settle(self) -> None:
         """Run the executor until nothing more can happen before the next block."""
@@ -209,7 +214,7 @@ async def node_process(
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
-            yield Node(env, router, policy, ledger, executor, nursery, metrics)
+            yield Node(env, clock, router, policy, ledger, executor, nursery, metrics)
             nursery.cancel_scope.cancel()
     finally:
         store.close()
@@ -225,10 +230,10 @@ def short(amount: int = 1_000 * USD) -> WarpEnv:
     return env
 
 
-async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
+async def ended(node: Node, rounds: int = 40) -> None:
     """Run rounds with a relayer until no shipment is open and the AWAY balance is restored."""
     for _ in range(rounds):
-        await node.round(clock, deliver=True)
+        await node.round(deliver=True)
         if (
             not any(shipment.open for shipment in node.shipments)
             and node.stock(AWAY).available >= FLOOR
@@ -243,23 +248,23 @@ async def test_a_policy_cannot_move_the_inventory_of_a_duty(tmp_path: Path) -> N
     duties = [Reservation(b"order", token, 1_000 * USD - FLOOR + 1)]
     async with node_process(env, tmp_path, clock) as node:
         node.executor.reservations.register(TokenUse.DUTY, lambda at: duties * (at == HOME))
-        await node.round(clock)
+        await node.round()
         assert (node.policy.acts, len(node.shipments)) == (1, 0)
         duties.clear()
-        await node.round(clock)
+        await node.round()
         assert len(node.shipments) == 1
 
 
 async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
     env, clock = short(), Clock()
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock)
+        await node.round()
         (one,) = node.shipments
         assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
         table = node.executor.reservations
         assert table.reserved(HOME, 0).total() == FLOOR
         for _ in range(6):
-            await node.round(clock)
+            await node.round()
             home, away = node.stock(HOME), node.stock(AWAY)
             assert (home.available, away.in_flight) == (700 * USD, FLOOR), "counted once, always"
         (one,) = node.shipments
@@ -269,10 +274,10 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         assert len(await env.dispatched(HOME)) == 1
         assert node.policy.acts == 1
         await env.deliver()
-        await node.round(clock)
+        await node.round()
         assert (node.stock(AWAY).available, node.stock(AWAY).in_flight) == (FLOOR, 0)
         assert node.shipments[0].open, "its arrival is not final yet"
-        await ended(node, clock)
+        await ended(node)
         (one,) = node.shipments
         assert (one.state, one.latency_measured) == (ShipmentState.ARRIVED, True)
         own_rows = [row for view in node.policy.views for row in view.inventory if row.own]
@@ -291,7 +296,7 @@ async def run_until_killed(env: WarpEnv, path: Path, clock: Clock, fuse: Fuse) -
     """Run until the transfer completes or the process is killed. Return whether it completed."""
     try:
         async with node_process(env, path, clock, fuse) as node:
-            await ended(node, clock)
+            await ended(node)
     except BaseException as error:
         if not _killed(error):
             raise
@@ -341,11 +346,10 @@ async def test_control_without_its_shipment_store_a_node_sends_twice(
     env, clock = short(), Clock()
     async with node_process(env, tmp_path, clock) as node:
         while not await env.dispatched(HOME):
-            await node.round(clock)
+            await node.round()
     monkeypatch.setattr(f"{__name__}.FusedBook", Forgetful)
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(4):
-            await node.round(clock)
+        await node.rounds(4)
     assert len(await env.dispatched(HOME)) == 2
 
 
@@ -354,14 +358,14 @@ async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_pa
     async with node_process(env, tmp_path, clock) as node:
         home = env.chains[HOME]
         while not await env.dispatched(HOME):
-            await node.round(clock)
+            await node.round()
         router = home.contracts[ENDS[HOME].router]
         home.contracts[ENDS[HOME].router] = _closed(router)
         home.reorg(1)
         home.forget()
         assert await env.dispatched(HOME) == []
         for _ in range(60):  # the executor rebroadcasts the transaction until its deadline
-            await node.round(clock)
+            await node.round()
             if not node.shipments[0].open:
                 break
         assert node.shipments[0].state is ShipmentState.DROPPED
@@ -373,7 +377,7 @@ async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_pa
         ]
         home.contracts[ENDS[HOME].router] = router
         clock.now += 60
-        await ended(node, clock)
+        await ended(node)
         assert [one.state for one in node.shipments][-1] is ShipmentState.ARRIVED
         assert env.held(AWAY, ME) >= FLOOR
         assert len(await env.dispatched(HOME)) == sum(
@@ -398,21 +402,19 @@ def _closed(router: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
 async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -> None:
     env, clock = short(), Clock()
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(6):
-            await node.round(clock)
+        await node.rounds(6)
         assert node.router.status()["shipments"][0]["trouble"] == ""
-        await node.round(clock, seconds=240)
+        await node.round(seconds=240)
         (row,) = node.router.status()["shipments"]
         assert "more than 4 times the lane's p95 latency" in row["trouble"]
         assert node.metrics.registry.get_sample_value("keeper_shipments_late") == 1
-        for _ in range(3):
-            await node.round(clock)
+        await node.rounds(3)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (1, FLOOR)
         assert node.policy.views[-1].bridges == ()
     async with node_process(env, tmp_path, clock) as node:  # and after a restart
-        await node.round(clock)
+        await node.round()
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (0, FLOOR)
-        await ended(node, clock)
+        await ended(node)
         assert (node.shipments[0].latency_measured, node.shipments[0].warned) == (False, False)
         assert node.metrics.registry.get_sample_value("keeper_shipments_late") == 0
 
@@ -421,11 +423,10 @@ async def test_a_bridge_with_an_unexpected_configuration_is_never_used(tmp_path:
     env, clock = short(), Clock()
     env.fault = True
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(3):
-            await node.round(clock)
+        await node.rounds(3)
         assert node.policy.views[-1].bridges == ()
         env.fault = False
-        await node.round(clock)
+        await node.round()
         assert node.shipments, "the control: as it should be, it is used"
 
 
@@ -443,13 +444,12 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
     )  # fmt: skip
     (tmp_path / "keeper.toml").write_text(text)
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(4):
-            await node.round(clock)
+        await node.rounds(4)
         name = node.shipments[0].id.hex()
     refused = CliRunner().invoke(app, ["forget", name, "--home", str(tmp_path)])
     assert "and not late" in str(refused.exception)
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock, seconds=300)
+        await node.round(seconds=300)
     (row,) = command(tmp_path, "transfers", "--open")
     assert (row["state"], row["late"], row["shipment"]) == ("sent", True, name)
     assert command(tmp_path, "forget", name[:8])["state"] == "forgotten"
@@ -459,7 +459,7 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
         app, ["forget", "ffff", "--home", str(tmp_path)]
     ).exception)  # fmt: skip
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock)
+        await node.round()
         assert node.stock(AWAY).own == 0, "what will not come is no demand"
         assert (node.policy.acts, len(node.policy.views[-1].bridges)) == (1, 2)
 
@@ -470,8 +470,7 @@ async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, 
     env.divert = b"\x66" * 20 if fault == "divert" else b""
     env.unpaid = fault == "unpaid"
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(12):
-            await node.round(clock, deliver=True)
+        await node.rounds(12, deliver=True)
         (row,) = node.router.status()["shipments"]
         assert "no log shows" in row["trouble"]
         assert node.shipments[0].open, "its value stays behind that verifier's limit"
@@ -479,7 +478,7 @@ async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, 
         assert node.policy.views[-1].bridges == ()
     env.divert, env.unpaid = b"", False
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock)
+        await node.round()
         assert node.policy.views[-1].bridges == (), "nor after a restart"
 
 
@@ -487,8 +486,7 @@ async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, 
 async def test_other_modes_send_nothing(tmp_path: Path, mode: Mode) -> None:
     env, clock = short(), Clock()
     async with node_process(env, tmp_path, clock, mode=mode) as node:
-        for _ in range(3):
-            await node.round(clock)
+        await node.rounds(3)
         assert node.shipments == ()
         assert bool(node.policy.acts) is (mode is not Mode.OFF)
     assert await env.dispatched(HOME) == []
@@ -513,15 +511,14 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
     env, clock = short(), Clock()
     ports: dict[Any, Any] = {HOME: env.chains[HOME], AWAY: env.chains[AWAY]}
     async with node_process(env, tmp_path, clock, chains=ports) as node:
-        for _ in range(6):
-            await node.round(clock)
+        await node.rounds(6)
         ports[AWAY] = UnreachableChain()
-        await node.round(clock)
+        await node.round()
         seen = node.policy.views[-1]
         assert (seen.bridges, [row.chain for row in seen.inventory]) == ((), [HOME])
         assert node.shipments[0].open
         ports[AWAY] = env.chains[AWAY]
-        await ended(node, clock)
+        await ended(node)
 
 
 async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> None:
@@ -531,13 +528,12 @@ async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> Non
         node.policy.config = RoutingConfig(
             floor=FLOOR, max_cost_ppm=20_000
         )  # gas is a larger share of small transfers
-        for _ in range(8):
-            await node.round(clock)
+        await node.rounds(8)
         assert [one.amount for one in node.shipments] == [200 * USD, 50 * USD]
         assert [one.capacity for one in node.policy.views[-1].bridges] == [0, 0]
         assert node.router.status()["refused"] == 0
-        await node.round(clock, seconds=600, deliver=True)
-        await ended(node, clock)
+        await node.round(seconds=600, deliver=True)
+        await ended(node)
         assert sum(one.amount for one in node.shipments) == FLOOR
 
 
@@ -545,8 +541,7 @@ async def test_limits_are_enforced_whatever_the_policy_decides(tmp_path: Path) -
     env, clock = short(), Clock()
     async with node_process(env, tmp_path, clock, limits=RoutingLimits(transfer_usd=299)) as node:
         node.policy.greedy = True
-        for _ in range(3):
-            await node.round(clock)
+        await node.rounds(3)
         assert node.policy.acts == 3
         assert node.shipments == ()
         assert node.router.status()["refused"] == 1
@@ -566,12 +561,11 @@ def slow_destination() -> WarpEnv:
 async def test_an_arrival_becomes_final_without_the_final_blocks_state(tmp_path: Path) -> None:
     env, clock = slow_destination(), Clock()
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(10):
-            await node.round(clock, deliver=True)
+        await node.rounds(10, deliver=True)
         assert (env.held(AWAY, ME), node.shipments[0].state) == (FLOOR, ShipmentState.SENT)
     env.chains[AWAY].mine(SLOW_BLOCKS)
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock)
+        await node.round()
         assert node.shipments[0].state is ShipmentState.ARRIVED
 
 
@@ -579,17 +573,16 @@ async def test_an_arrival_becomes_final_without_the_final_blocks_state(tmp_path:
 async def test_an_expiry_is_final_with_the_block_that_showed_it(tmp_path, monkeypatch, reorgs):
     env, clock = slow_destination(), Clock()
     async with node_process(env, tmp_path, clock) as node:
-        for _ in range(6):
-            await node.round(clock)
+        await node.rounds(6)
         monkeypatch.setattr(type(env.route), "stage", lambda *_: Stage.RETURNED)
-        await node.round(clock)
+        await node.round()
         if reorgs:
             env.chains[AWAY].reorg(1)
         for _ in range(1 + reorgs):
-            await node.round(clock)
+            await node.round()
             assert node.shipments[0].state is ShipmentState.SENT
             env.chains[AWAY].mine(SLOW_BLOCKS)
-            await node.round(clock)
+            await node.round()
         assert node.shipments[0].state is ShipmentState.RETURNED
 
 
@@ -606,28 +599,28 @@ async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_pat
         assert set(causes().values()) == {"it has not run yet"}
         with monkeypatch.context() as patch:
             patch.setattr(env.chains[AWAY], "calls", refuse)
-            await node.round(clock)
+            await node.round()
         assert (list(causes()), "calls are disabled" in causes()[AWAY]) == ([AWAY], True)
-        await node.round(clock)
+        await node.round()
         assert not causes()
         env.fault = True
-        await node.round(clock)
+        await node.round()
         assert len(causes()) == 2
 
 
 async def test_a_reverted_transfer_is_pending_until_its_failure_is_final(tmp_path):
     env, clock = short(), Clock()
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock)
+        await node.round()
         while node.ledger.task(node.shipments[0].main_key) is None:
-            await node.round(clock)
+            await node.round()
         contracts, router = env.chains[HOME].contracts, ENDS[HOME].router
         contracts[router] = _closed(contracts[router])
-        await node.round(clock)
+        await node.round()
         while node.shipments[0].open:
             (work,) = node.router.pending()
             assert (work.chain, work.cause) == (HOME, "its transaction has reverted")
-            await node.round(clock)
+            await node.round()
         assert work.id not in {later.id for later in node.router.pending()}
 
 
@@ -645,14 +638,14 @@ async def test_transfers_that_cannot_start_stay_pending_through_their_backoff(
         node.executor.submit = refusal
         while not unsent():
             assert clock.now < 1_300
-            await node.round(clock, 15)
+            await node.round(15)
         for _ in range(40):
-            await node.round(clock, 120)
+            await node.round(120)
             assert "no estimates" in unsent()[0].cause
     async with node_process(env, tmp_path, clock) as node:
         assert unsent()
         clock.now += AFTER_FAILURES.max_s
-        await ended(node, clock)
+        await ended(node)
         assert not unsent()
 
 
@@ -672,8 +665,7 @@ async def test_an_unmet_target_is_pending_with_what_binds(tmp_path, funds, setti
     env, clock = short(funds * USD), Clock()
     async with node_process(env, tmp_path, clock, limits=structs.replace(WIDE, **limits)) as node:
         node.policy.config = RoutingConfig(floor=FLOOR, **settings)
-        for _ in range(5):
-            await node.round(clock, deliver=True)
+        await node.rounds(5, deliver=True)
         (work,) = node.router.pending()
         assert (work.name, work.chain) == ("refill of a balance", AWAY)
         assert cause in work.cause
@@ -683,7 +675,7 @@ async def test_a_target_that_is_nearly_met_is_not_pending(tmp_path):
     env, clock = short(FLOOR), Clock()
     env.fund(AWAY, ME, FLOOR - USD)
     async with node_process(env, tmp_path, clock) as node:
-        await node.round(clock)
+        await node.round()
         assert (node.policy.acts, list(node.router.pending())) == (0, [])
         (reason,) = node.router.status()["skipped"]
         assert "it is near its level" in reason

@@ -16,6 +16,7 @@ from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.transactions.reservations import Reservations
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSection, parse
+from tests.support.blocks import in_background
 from tests.support.contracts import NETWORK, Reverted
 from tests.support.guard.order_chain import CHAIN, FALLEN, KEEPER, PRICE
 from tests.support.standby import StandbyChain
@@ -79,12 +80,10 @@ async def test_a_morpho_loan_is_restored_to_its_target_by_one_fill_per_fall(
     known = SimpleNamespace(me=chain.keeper)
     work = LoanChain(node, chain.contract, known, inventory, node, lambda *_: None)
     work.watch([order])
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(work.run)
+    async with in_background(work.run):
         for fills, price in enumerate((PRICE, FALLEN, FALLEN * 8 // 10)):
             chain.set_price(price)
             await trio.sleep(3 * POLL_S)
             assert node.sent == fills
             assert work.health_ppm(order) / 1e6 == pytest.approx(chain.health("morpho"), abs=1e-4)
             assert not fills or chain.health("morpho") == pytest.approx(1.3, abs=1e-3)
-        nursery.cancel_scope.cancel()

@@ -1,18 +1,24 @@
-"""A flood of connections: idle sockets and half handshakes give way to honest ones."""
+"""Idle, half-open and repeated connections give way to honest peers."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Role
-from p2p.transport.hardening import HANDSHAKES_BURST, MAX_CONCURRENT_HANDSHAKES
+from p2p.port import Role, StreamProtocol
+from p2p.transport.hardening import HANDSHAKES_BURST, MAX_CONCURRENT_HANDSHAKES, NETWORK_FAULTS
 from tests.support.peers.attacker import Attacker
 from tests.support.peers.testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
+STAGES = (
+    b"",
+    b"\x13/multistream",
+    b"\x13/multistream/1.0.0\n\x07/noise\n",
+    b"\x13/multistream/1.0.0\n\x07/noise\n\x00\x20" + bytes(32),
+)
 
 
 @asynccontextmanager
@@ -60,3 +66,53 @@ def test_flood_of_connections(arena: AttackTarget) -> None:
     )
     outcome.check_unharmed()
     assert outcome.denied(Reason.RATE_LIMITED) > 0
+
+
+async def come_and_go(attacker: Attacker) -> None:
+    async def once() -> None:
+        with suppress(*NETWORK_FAULTS):
+            await (await attacker.connect()).close()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(8):
+            nursery.start_soon(once)
+
+
+def test_rapid_reconnect(arena: AttackTarget) -> None:
+    outcome = arena.attack(come_and_go, Role.BONDED, seconds=2.5, until=Reason.RECONNECTING)
+    outcome.check_unharmed()
+    outcome.check_cut_off(Reason.RECONNECTING)
+
+
+async def offend_and_return(attacker: Attacker) -> None:
+    stream = await attacker.stream(StreamProtocol.CONSENSUS)
+    await stream.write(b"\xff\xff\xff\xff")
+    await trio.sleep(0.05)
+
+
+def test_a_ban_outlives_the_connection(arena: AttackTarget) -> None:
+    before = arena.denied(Reason.REFUSED)
+    outcome = arena.attack(
+        offend_and_return, Role.BONDED, until=lambda: arena.denied(Reason.REFUSED) > before
+    )
+    outcome.check_unharmed()
+    outcome.check_cut_off(Reason.OVERSIZE)
+    assert outcome.drops == {Reason.OVERSIZE.value: 3}, "after the third it never got in again"
+    assert outcome.denied(Reason.REFUSED) > 0
+
+
+async def half_open(attacker: Attacker) -> None:
+    port = int(attacker.address.rsplit("/", 1)[1])
+    async with AsyncExitStack() as sockets:
+        for stage in STAGES * 4:
+            socket = await sockets.enter_async_context(
+                await trio.open_tcp_stream("127.0.0.1", port)
+            )
+            await socket.send_all(stage)
+        await attacker.connect()  # and one that finishes, and then says nothing
+        await trio.sleep_forever()
+
+
+def test_half_open_connections_do_not_harm_honest_traffic(arena: AttackTarget) -> None:
+    outcome = arena.attack(half_open, Role.BONDED)
+    outcome.check_unharmed()

@@ -15,6 +15,7 @@ from keeper.bridges.settings import bridges_of
 from keeper.chain.port import BlockRef, Simulation
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import symbol
 from keeper.devnet.chains import free_port
 from keeper.web.server import Response, Server
@@ -326,27 +327,25 @@ def test_a_debt_in_bridged_usdc_is_named():
     assert not token_mismatch(bridge, crossing, tokens["WETH"], "WETH")
 
 
-async def test_the_reason_for_a_late_attestation_is_reported():
+async def test_the_reason_for_a_late_attestation_is_reported(nursery):
     port, answer = free_port(), [Response(b"", 403)]
     bridge = bridge_of("cctp", service=f"http://127.0.0.1:{port}")
     transfer = Transfer(b"", Crossing(ARBITRUM, BASE, bridge.asset), ME, 1, bytes(32))
     assert (await fetch_json("GET", bridge.proof_url(transfer))).status == 0
-    async with trio.open_nursery() as nursery:
-        await nursery.start(Server("127.0.0.1", port, {"/v2/messages/3": lambda _: answer[0]}).run)
-        for answer[0], reason in (
-            (Response(b"", 403), "HTTP 403"),
-            (Response(b"<html>"), "not answer with JSON"),
-            (
-                Response(b'{"messages": [{"delayReason": "insufficient_fee"}]}'),
-                "fee offered is too low",
-            ),
-            (Response(b"", 429, headers=(("Retry-After", "300"),)), "HTTP 429"),
-            (Response(b"", 403), "rate limit was reached"),  # no request is made
-        ):
-            proven, text = await fetch_proof(bridge, transfer)
-            assert proven is None
-            assert reason in text
-        nursery.cancel_scope.cancel()
+    await nursery.start(Server("127.0.0.1", port, {"/v2/messages/3": lambda _: answer[0]}).run)
+    for answer[0], reason in (
+        (Response(b"", 403), "HTTP 403"),
+        (Response(b"<html>"), "not answer with JSON"),
+        (
+            Response(b'{"messages": [{"delayReason": "insufficient_fee"}]}'),
+            "fee offered is too low",
+        ),
+        (Response(b"", 429, headers=(("Retry-After", "300"),)), "HTTP 429"),
+        (Response(b"", 403), "rate limit was reached"),  # no request is made
+    ):
+        proven, text = await fetch_proof(bridge, transfer)
+        assert proven is None
+        assert reason in text
 
 
 def test_amounts_are_exact():
@@ -358,10 +357,9 @@ def test_amounts_are_exact():
 async def test_a_rate_limit_without_a_time_pauses_requests():
     port, asked = free_port(), []
     routes = {"/": lambda query: asked.append(query) or Response(b"", 429)}
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         await nursery.start(Server("127.0.0.1", port, routes).run)
         answers = [await fetch_json("GET", f"http://127.0.0.1:{port}/") for _ in range(10)]
-        nursery.cancel_scope.cancel()
     assert len(asked) == 1
     assert "requests pause" in answers[-1].error
 

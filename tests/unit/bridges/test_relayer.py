@@ -22,6 +22,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
+from tests.support.blocks import in_background
 
 HOME, AWAY, FAR = ChainId(1), ChainId(2), ChainId(3)
 BOX, CHECK = b"\x0a" * 20, Call(b"\x0b" * 20, b"root")
@@ -294,8 +295,7 @@ async def test_a_delivery_to_a_halted_chain_times_out_and_blocks_no_other_chain(
     with pytest.raises(RemoteFault):
         await followed.follow()
     began = trio.current_time()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(env.relayer.run)
+    async with in_background(env.relayer.run):
         await trio.sleep(5.0)
         assert to(FAR) == [(began, bytes([at])) for at in (1, 3, 5)]
         home.number = 6  # new messages are still signed
@@ -308,7 +308,6 @@ async def test_a_delivery_to_a_halted_chain_times_out_and_blocks_no_other_chain(
         assert to(AWAY) == [(began, b"\0"), (began + DELIVERY_TIMEOUT_S + 1.0, b"\2")], (
             "each has its turn"
         )
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from keeper.chain.rpc import HttpStatusError, Request, Rpc, RpcError, endpoint_d
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.web.connections import ConnectionPool
+from tests.support.blocks import raises_fault
 
 
 class Fake:
@@ -92,16 +93,13 @@ async def test_an_outage_of_all_endpoints_is_reported(
     endpoints = Endpoints(
         [Fake("a", delay=9), Fake("b", endpoint_down("b", "refused"))], attempt_s=1
     )
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.ENDPOINT_DOWN):
         await endpoints.first_answer(value)
-    assert caught.value.reason is Reason.ENDPOINT_DOWN
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.NO_QUORUM):
         await endpoints.agree(value)
-    assert caught.value.reason is Reason.NO_QUORUM
     assert await endpoints.poll(value) == []
-    with pytest.raises(RemoteFault, match=r"no endpoint answers: .*refused") as caught:
+    with raises_fault(Reason.ENDPOINT_DOWN, match=r"no endpoint answers: .*refused"):
         await endpoints.all_answers(value)
-    assert caught.value.reason is Reason.ENDPOINT_DOWN
     answers = await endpoints.broadcast("eth_sendRawTransaction", ["0x"])
     assert all(isinstance(answer, RemoteFault) for answer in answers)
 
@@ -109,9 +107,8 @@ async def test_an_outage_of_all_endpoints_is_reported(
 async def test_a_revert_is_not_an_endpoint_fault(autojump_clock: trio.testing.MockClock) -> None:
     endpoints = Endpoints([Fake("a", reverted("a")), Fake("b", reverted("b"), delay=0.3)])
     for ask in (endpoints.first_answer, endpoints.agree):
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(Reason.REVERTED):
             await ask(value)
-        assert caught.value.reason is Reason.REVERTED
 
 
 async def test_the_majority_answer_wins_a_vote(autojump_clock: trio.testing.MockClock) -> None:
@@ -123,13 +120,11 @@ async def test_the_majority_answer_wins_a_vote(autojump_clock: trio.testing.Mock
     assert [health.lies for health in endpoints.health] == [0, 0, 1]
     assert endpoints.ranked()[-1].rpc.name == "byzantine"
     honest[1].value = 9
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.NO_QUORUM):
         await endpoints.agree(value)
-    assert caught.value.reason is Reason.NO_QUORUM
     honest[1].value = reverted("b")
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.NO_QUORUM):
         await endpoints.agree(value)
-    assert caught.value.reason is Reason.NO_QUORUM
 
 
 async def test_a_quorum_does_not_wait_for_the_slowest_endpoint(

@@ -9,6 +9,7 @@ from keeper.chain.follower import ChainFollower
 from keeper.chain.health import ChainHealth
 from keeper.chain.port import Level
 from keeper.chain.rpc import endpoint_down
+from tests.support.blocks import in_background
 from tests.unit.chain.test_follower import CHAIN, Blocks
 
 
@@ -31,8 +32,7 @@ class SlowChain(Blocks):
 async def test_an_outage_is_timed_and_ends_before_the_next_block(autojump_clock):
     chain = SlowChain()
     health = ChainHealth(chain, lambda event: None)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(health.run)
+    async with in_background(health.run):
         await trio.sleep(1)
         chain.is_down = True
         for now in (30, 150):
@@ -42,14 +42,11 @@ async def test_an_outage_is_timed_and_ends_before_the_next_block(autojump_clock)
         chain.is_down = False
         await trio.sleep(10)
         assert health.stall_error == ""
-        nursery.cancel_scope.cancel()
 
 
 async def test_six_slow_blocks_are_no_finality_error(autojump_clock):
     health = ChainHealth(SlowChain(), lambda event: None)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(health.run)
+    async with in_background(health.run):
         for now in range(500, 4_000, 100):
             await trio.sleep_until(now)
             assert health.finality_error == ""
-        nursery.cancel_scope.cancel()

@@ -23,6 +23,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.transactions import fees
+from tests.support.blocks import raises_fault
 from tests.support.light_client import execution_block
 
 CHAIN = ChainId(7)
@@ -160,9 +161,8 @@ def test_a_block_number_must_follow_its_parents() -> None:
     tracker.offer(genesis)
     for number in (5, 7, 2**40):
         skipping = codec.header(CHAIN, numbered(number, genesis.ref.hash))
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(Reason.MALFORMED):
             tracker.offer(skipping)
-        assert caught.value.reason is Reason.MALFORMED
         assert tracker.head == genesis
     child = codec.header(CHAIN, numbered(6, genesis.ref.hash))
     grandchild = codec.header(CHAIN, numbered(9, child.ref.hash))
@@ -306,9 +306,8 @@ async def test_too_few_answers_are_waited_for(autojump_clock: trio.testing.MockC
     silent = [Scripted(name, dict.fromkeys(good, "silence")) for name in ("b", "c")]
     chain = chain_of(Scripted("a", good), *silent, attempt_s=2.0)
     started = trio.current_time()
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.NO_QUORUM):
         await chain.head()
-    assert caught.value.reason is Reason.NO_QUORUM
     assert trio.current_time() - started == pytest.approx(2.0)
 
 
@@ -322,13 +321,12 @@ async def test_one_refusal_and_one_timeout_do_not_count_as_a_refused_transaction
         (refusing["eth_sendRawTransaction"], Reason.TX_REFUSED),
     ):
         chain = chain_of(Scripted("a", refusing), Scripted("b", {"eth_sendRawTransaction": other}))
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(reason):
             await chain.submit(b"raw")
-        assert caught.value.reason is reason
 
 
 async def test_a_flood_of_head_notifications_is_rate_limited(
-    autojump_clock: trio.testing.MockClock,
+    autojump_clock: trio.testing.MockClock, nursery
 ) -> None:
     endpoint = Scripted("a", {"eth_getBlockByNumber": numbered(5, bytes(32))})
     chain = chain_of(endpoint)
@@ -340,14 +338,12 @@ async def test_a_flood_of_head_notifications_is_rate_limited(
 
     async def emit(event: ChainEvent) -> None: ...
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(chain.run, emit)
-        nursery.start_soon(cry)
-        await trio.sleep(1.0)
-        before = len(endpoint.asked)
-        await trio.sleep(2.0)
-        assert 15 < len(endpoint.asked) - before < 25, "ten looks a second"
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(chain.run, emit)
+    nursery.start_soon(cry)
+    await trio.sleep(1.0)
+    before = len(endpoint.asked)
+    await trio.sleep(2.0)
+    assert 15 < len(endpoint.asked) - before < 25, "ten looks a second"
 
 
 async def test_the_final_block_is_asked_for_with_the_head(
@@ -459,7 +455,6 @@ async def test_data_proven_by_a_light_client_is_not_requested() -> None:
     chain = chain_of(nobody, finality=LightClientFinality(lambda: proven[-1] if proven else None))
     assert await chain.head(Level.FINAL) == final
     proven.clear()
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.MISSING_BLOCK):
         await chain.head(Level.FINAL)
-    assert caught.value.reason is Reason.MISSING_BLOCK
     assert nobody.asked == []

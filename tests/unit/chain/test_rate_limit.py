@@ -17,6 +17,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.timing.clock import CLOCK
 from keeper.devnet.flaky_rpc.profile import PLANS, load
 from keeper.devnet.flaky_rpc.provider import Provider
+from tests.support.blocks import in_background
 from tests.support.stub_providers import ClockedNode, InProcess
 
 
@@ -39,16 +40,13 @@ async def test_a_scan_does_not_starve_the_guard(plan, autojump_clock):
             while True:
                 assert await endpoints.batch([("eth_gasPrice", [])] * 10) == ["0x1"] * 10
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(scan)
-        nursery.start_soon(scan)
+    async with in_background(scan, scan):
         with priority(Priority.GUARD):
             for _ in range(40):
                 began = trio.current_time()
                 await endpoints.call("eth_gasPrice")
                 waits.append(trio.current_time() - began)
                 await trio.sleep(3)
-        nursery.cancel_scope.cancel()
     assert max(waits) < 1.5
     assert sorted(waits)[35] < 0.1
     assert limited.refused["limited"] < limited.meter.billed / 8
@@ -79,8 +77,7 @@ async def test_failover_uses_the_endpoint_that_answers_and_warns(autojump_clock)
     with pytest.raises(RemoteFault, match="no_quorum"):
         await strict.head()
     chain = EvmChain(1, [InProcess(dead, "dead"), InProcess(alive)], failover=True)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(chain.endpoints.run)
+    async with in_background(chain.endpoints.run):
         assert await chain.nonce(bytes(20)) == 1
         (warning,) = chain.endpoints.warnings()
         assert "dead" in warning
@@ -88,7 +85,6 @@ async def test_failover_uses_the_endpoint_that_answers_and_warns(autojump_clock)
         dead.down = False
         await trio.sleep(31)
         assert (chain.endpoints.warnings(), chain.endpoints.quorum) == ([], 2)
-        nursery.cancel_scope.cancel()
 
 
 async def test_failover_does_not_choose_between_contradicting_answers(autojump_clock):
@@ -115,8 +111,7 @@ async def test_reads_leave_an_endpoint_that_lags_and_return_when_it_has_caught_u
     lagging, alive = provider(latency_s=0.01), provider(latency_s=0.02)
     lagging.chain.speed = 0.5
     chain = EvmChain(31_501, [InProcess(lagging, "lagging"), InProcess(alive)], failover=True)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(chain.endpoints.run)
+    async with in_background(chain.endpoints.run):
         for _ in range(60):
             await trio.sleep(2)
             reading = await read(chain, [])
@@ -126,7 +121,6 @@ async def test_reads_leave_an_endpoint_that_lags_and_return_when_it_has_caught_u
         lagging.chain.speed = 1
         await trio.sleep(31)
         assert chain.endpoints.warnings() == []
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("reader", [lambda chain: read(chain, []), lambda chain: chain.head()])
@@ -134,14 +128,12 @@ async def test_an_endpoint_without_quota_is_probed_while_the_other_lags(reader, 
     lagging, good = provider(latency_s=0.01), provider(latency_s=0.02)
     lagging.chain.speed = 0.2
     chain = EvmChain(8453, [InProcess(lagging, "lagging"), InProcess(good)], failover=True)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(chain.endpoints.run)
+    async with in_background(chain.endpoints.run):
         for second in range(0, 130, 2):
             good.quota_used_up = 40 <= second < 110
             await reader(chain)
             assert bool(head_age(chain).stale) == good.quota_used_up or 110 <= second < 118
             await trio.sleep(2)
-        nursery.cancel_scope.cancel()
 
 
 async def test_the_only_endpoint_is_reported_while_it_lags(autojump_clock):
@@ -181,8 +173,7 @@ async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
     counted = provider()
     chain = EvmChain(31_501, [InProcess(counted)], failover=True)
     health = PassiveChainHealth(chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(health.run)
+    async with in_background(health.run):
         await trio.sleep(3000)
         assert health.last_error == ""
         assert counted.meter.billed <= 5
@@ -194,7 +185,6 @@ async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
         counted.down = False
         await trio.sleep(5)
         assert health.last_error == ""
-        nursery.cancel_scope.cancel()
 
 
 async def test_passive_health_leaves_the_probing_to_a_failing_startup_check(autojump_clock):
@@ -202,14 +192,12 @@ async def test_passive_health_leaves_the_probing_to_a_failing_startup_check(auto
     chain = EvmChain(31_501, [InProcess(counted)], failover=True)
     health = PassiveChainHealth(chain)
     counted.down, health.startup_error = True, "0 of 1 endpoints answer"
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(health.run)
+    async with in_background(health.run):
         await trio.sleep(60)
         assert chain.endpoints.health[0].requests == 1
         counted.down, health.startup_error = False, ""
         await trio.sleep(6)
         assert health.last_error == ""
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_chain_with_slow_finality_is_sampled(autojump_clock):
@@ -231,15 +219,13 @@ async def test_a_chain_with_slow_finality_is_sampled(autojump_clock):
 async def test_a_slow_spare_endpoint_is_fine_and_a_dead_one_is_noticed(autojump_clock):
     spare = provider(latency_s=0.5)
     chain = EvmChain(1, [InProcess(provider(latency_s=0.01)), InProcess(spare)], failover=True)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(chain.endpoints.run)
+    async with in_background(chain.endpoints.run):
         await chain.submit(b"raw")
         assert chain.endpoints.warnings() == []
         await trio.sleep(60)
         spare.down = True
         await trio.sleep(1300)
         assert len(chain.endpoints.warnings()) == 1
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_members_head_poll_clears_the_lag_of_an_endpoint_that_caught_up(autojump_clock):

@@ -23,7 +23,9 @@ from keeper.chain.socket_rpc import SocketRpc
 from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.web.connections import request_head
+from tests.support.blocks import in_background, raises_fault
 from tests.support.stream_server import Handler, self_signed, served
 
 
@@ -210,9 +212,8 @@ async def test_a_kept_connection_that_died_is_replaced_once() -> None:
         for _ in range(3):
             assert await rpc.call("eth_x") == "eth_x"
             await trio.testing.wait_all_tasks_blocked()
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(Reason.ENDPOINT_DOWN):
             await rpc.call("anvil_mine")
-        assert caught.value.reason is Reason.ENDPOINT_DOWN
         assert seen == ["eth_x"] * 3, "what is not harmless twice is not sent twice"
 
 
@@ -238,9 +239,8 @@ async def test_every_bad_answer_is_the_endpoints_fault(body: bytes, reason: Reas
             await stream.send_all(body)
 
     async with served(bad) as port, client(port) as rpc:
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(reason) as caught:
             await rpc.call("eth_x")
-        assert caught.value.reason is reason
         assert caught.value.culprit == f"http://127.0.0.1:{port}"
 
 
@@ -249,9 +249,8 @@ async def test_every_bad_answer_is_the_endpoints_fault(body: bytes, reason: Reas
     [[{"id": "a", "result": 1}], [{"id": 0, "result": 1}] * 2, [{"id": 7, "result": 1}], 3],
 )
 async def test_batch_answers_must_match_their_requests(answers: Any) -> None:
-    with pytest.raises(RemoteFault) as caught:
+    with raises_fault(Reason.MALFORMED):
         frames.outcomes("x", answers, 0, len(answers) if isinstance(answers, list) else 1)
-    assert caught.value.reason is Reason.MALFORMED
 
 
 async def test_a_flood_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -264,16 +263,14 @@ async def test_a_flood_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
             await stream.send_all(b"1000\r\n" + b"x" * 4096 + b"\r\n")
 
     async with served(flood) as port, client(port) as rpc:
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(Reason.MALFORMED):
             await rpc.call("eth_x")
-        assert caught.value.reason is Reason.MALFORMED
 
 
 async def test_a_refused_connection_is_an_endpoint_fault() -> None:
     async with client(9) as rpc:
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(Reason.ENDPOINT_DOWN):
             await rpc.call("eth_x")
-        assert caught.value.reason is Reason.ENDPOINT_DOWN
     for url in ("ftp://x", "http://", "x"):
         with pytest.raises(ConfigError):
             HttpRpc(url)
@@ -292,12 +289,11 @@ async def test_https_checks_the_certificate(tmp_path: Path) -> None:
             HttpRpc(f"https://localhost:{port}"),
             HttpRpc(f"https://127.0.0.1:{port}", trusted),
         ):
-            with pytest.raises(RemoteFault) as caught:
+            with raises_fault(Reason.ENDPOINT_DOWN):
                 await wrong.call("eth_x")
-            assert caught.value.reason is Reason.ENDPOINT_DOWN
 
 
-async def test_websocket_over_tls(tmp_path: Path) -> None:
+async def test_websocket_over_tls(tmp_path: Path, nursery) -> None:
     server, trusted = self_signed(tmp_path)
 
     async def talk(request: trio_websocket.WebSocketRequest) -> None:
@@ -309,15 +305,13 @@ async def test_websocket_over_tls(tmp_path: Path) -> None:
                 return
             await connection.send_message(answer(message).decode())
 
-    async with trio.open_nursery() as nursery:
-        serve = partial(trio_websocket.serve_websocket, talk, "127.0.0.1", 0, server)
-        listening = await nursery.start(serve)
-        rpc = SocketRpc(f"wss://localhost:{listening.port}", trusted)
-        nursery.start_soon(rpc.run)
-        with trio.fail_after(10):
-            assert await rpc.call("eth_x") == "eth_x"
-            assert await rpc.batch([("a", []), ("b", [])]) == ["a", "b"]
-        nursery.cancel_scope.cancel()
+    serve = partial(trio_websocket.serve_websocket, talk, "127.0.0.1", 0, server)
+    listening = await nursery.start(serve)
+    rpc = SocketRpc(f"wss://localhost:{listening.port}", trusted)
+    nursery.start_soon(rpc.run)
+    with trio.fail_after(10):
+        assert await rpc.call("eth_x") == "eth_x"
+        assert await rpc.batch([("a", []), ("b", [])]) == ["a", "b"]
 
 
 @pytest.mark.parametrize(
@@ -343,14 +337,13 @@ async def test_a_websocket_that_is_refused_is_tried_again(
         await stream.receive_some()
         await stream.send_all(refusal)
 
-    async with served(refuse) as port, trio.open_nursery() as nursery:
+    async with served(refuse) as port, background_tasks() as nursery:
         rpc = SocketRpc(f"ws://127.0.0.1:{port}")
         nursery.start_soon(rpc.run)
         while visits < 2:
             await trio.testing.wait_all_tasks_blocked(0.01)
         with pytest.raises(RemoteFault, match=r"cannot connect: (?!not connected)"):
             await rpc.call("eth_x")
-        nursery.cancel_scope.cancel()
 
 
 async def test_every_client_obeys_the_retry_after_of_a_handshake(autojump_clock, monkeypatch):
@@ -363,7 +356,7 @@ async def test_every_client_obeys_the_retry_after_of_a_handshake(autojump_clock,
         return stream
 
     monkeypatch.setattr(socket_rpc, "dial", dial)
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         for _ in range(2):
             rpc = SocketRpc("ws://127.0.0.1:1")
             nursery.start_soon(rpc.run)
@@ -371,7 +364,6 @@ async def test_every_client_obeys_the_retry_after_of_a_handshake(autojump_clock,
             with pytest.raises(RemoteFault, match="Retry-After"):
                 await rpc.call("eth_x")
         await trio.sleep(40)
-        nursery.cancel_scope.cancel()
     assert set(visits) == {0, 30}
 
 
@@ -392,22 +384,22 @@ async def test_connections_that_close_unanswered_are_opened_less_often(autojump_
 
 
 @pytest.mark.parametrize("error", [None, {"code": 429, "message": "Too Many Requests"}])
-async def test_an_unanswered_or_limited_subscription_is_repeated(autojump_clock, error):
+async def test_an_unanswered_or_limited_subscription_is_repeated(autojump_clock, error, nursery):
     stream, server = trio.testing.memory_stream_pair()
     rpc = SocketRpc("ipc:///nowhere", transport=lambda: nullcontext(socket_rpc.IpcLink(stream)))
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(rpc.follow_heads, lambda: None)
-        await trio.sleep(1)
-        nursery.start_soon(rpc.run)
-        with trio.fail_after(70):
-            (first,) = await receive_lines(server, 1)
-            reply = {"id": first["id"], "error": error} if error else {"id": 0, "result": "0x1"}
-            await server.send_all(json.dumps(reply).encode() + b"\n")
-            assert (await receive_lines(server, 1))[0]["method"] == "eth_subscribe"
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(rpc.follow_heads, lambda: None)
+    await trio.sleep(1)
+    nursery.start_soon(rpc.run)
+    with trio.fail_after(70):
+        (first,) = await receive_lines(server, 1)
+        reply = {"id": first["id"], "error": error} if error else {"id": 0, "result": "0x1"}
+        await server.send_all(json.dumps(reply).encode() + b"\n")
+        assert (await receive_lines(server, 1))[0]["method"] == "eth_subscribe"
 
 
-async def test_heads_are_subscribed_to_after_a_failed_first_connection(autojump_clock) -> None:
+async def test_heads_are_subscribed_to_after_a_failed_first_connection(
+    autojump_clock, nursery
+) -> None:
     attempts, subscribed = [], trio.Event()
 
     class Link:
@@ -426,14 +418,12 @@ async def test_heads_are_subscribed_to_after_a_failed_first_connection(autojump_
         yield Link()
 
     rpc = SocketRpc("ipc:///nowhere", transport=connect)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(rpc.run)
-        nursery.start_soon(rpc.follow_heads, lambda: None)
-        with trio.fail_after(10):
-            with pytest.raises(RemoteFault, match="cannot connect: connection refused"):
-                await rpc.call("eth_x")
-            await subscribed.wait()
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(rpc.run)
+    nursery.start_soon(rpc.follow_heads, lambda: None)
+    with trio.fail_after(10):
+        with pytest.raises(RemoteFault, match="cannot connect: connection refused"):
+            await rpc.call("eth_x")
+        await subscribed.wait()
 
 
 async def test_a_silent_connection_is_closed_and_reopened(
@@ -465,8 +455,7 @@ async def test_a_silent_connection_is_closed_and_reopened(
         yield Alive() if len(opened) > 1 else Dead()
 
     rpc = SocketRpc("ipc:///nowhere", transport=connect)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(rpc.run)
+    async with in_background(rpc.run):
         await trio.sleep(3600)
         assert len(opened) == 1, "nothing was asked, so nothing is missed"
         with pytest.raises(RemoteFault, match="silent"):
@@ -474,7 +463,6 @@ async def test_a_silent_connection_is_closed_and_reopened(
         assert await rpc.call("eth_x") == "eth_x"
         await trio.sleep(3600)
         assert len(opened) == 2
-        nursery.cancel_scope.cancel()
 
 
 @asynccontextmanager
@@ -493,13 +481,12 @@ async def unix_served(path: Path, handler: Handler) -> AsyncIterator[SocketRpc]:
             with trio.CancelScope(shield=True):
                 await trio.aclose_forcefully(stream)
 
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         nursery.start_soon(trio.serve_listeners, guarded, [listener])
         rpc = SocketRpc(f"ipc://{path}")
         nursery.start_soon(rpc.run)
         with trio.fail_after(10):
             yield rpc
-        nursery.cancel_scope.cancel()
 
 
 async def receive_lines(stream: trio.abc.Stream, count: int) -> list[Any]:
@@ -565,9 +552,8 @@ async def test_ipc_reconnects_and_fails_pending_calls(tmp_path: Path) -> None:
 
     async with unix_served(tmp_path / "s", server) as rpc:
         for _ in range(2):
-            with pytest.raises(RemoteFault) as caught:
+            with raises_fault(Reason.ENDPOINT_DOWN):
                 await rpc.call("eth_x")
-            assert caught.value.reason is Reason.ENDPOINT_DOWN
         assert await rpc.call("eth_x") == "eth_x"
 
 
@@ -606,11 +592,10 @@ async def test_a_notification_before_its_reply_is_not_lost(tmp_path: Path) -> No
             await stream.send_all(json.dumps(message).encode() + b"\n")
         await trio.sleep_forever()
 
-    async with unix_served(tmp_path / "s", server) as rpc, trio.open_nursery() as nursery:
+    async with unix_served(tmp_path / "s", server) as rpc, background_tasks() as nursery:
         poked = trio.Event()
         nursery.start_soon(rpc.follow_heads, poked.set)
         await poked.wait()
-        nursery.cancel_scope.cancel()
 
 
 async def test_an_endpoint_without_subscriptions_is_no_error(tmp_path: Path) -> None:

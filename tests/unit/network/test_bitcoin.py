@@ -21,6 +21,7 @@ from keeper.settings.parameters import Parameters
 from keeper.standalone.services import register_services
 from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.types import Member
+from tests.support.blocks import in_background
 from tests.support.models.clearing import NETWORK, A, B
 from tests.support.shared_data import ROOT
 from tests.support.signing.keys import deal
@@ -70,10 +71,8 @@ async def test_a_member_has_a_payer_only_if_the_network_has_a_bitcoin_chain(
     work = MemberWork(node.parts, settings, committee, share, epochs.registry, epochs.keygen)
     assert (work.payer is not None) is pays
     assert ("coins" in {rule.name for rule in work.session.setting.rules}) is pays
-    async with trio.open_nursery() as nursery:  # ends what the node has opened
-        nursery.start_soon(node.recorder.run)
+    async with in_background(node.recorder.run):  # ends what the node has opened
         await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()
     node.store.close()
 
 

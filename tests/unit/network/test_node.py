@@ -16,6 +16,7 @@ from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
 from keeper.standalone.services import register_when_used
 from p2p.frost.keyfile import TEST_KDF_COST
+from tests.support.blocks import in_background
 from tests.support.models.clearing import NETWORK, A, B
 
 PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
@@ -34,9 +35,9 @@ async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_
     open_store(settings).close()  # earlier releases left every member an empty guard.db
     node = Node(settings, spec, keys, TEST_KDF_COST, register_services=register_when_used)
     with closing(node.store), closing(node.services), trio.fail_after(60):
-        async with trio.open_nursery() as nursery:  # the recorder closes its file when it ends
-            nursery.start_soon(node.recorder.run)
-            nursery.start_soon(node.services.run)
+        async with in_background(
+            node.recorder.run, node.services.run
+        ):  # the recorder closes its file when it ends
             await trio.testing.wait_all_tasks_blocked()
             assert "guard" not in dict(node.status.health().reasons)
             assert not node.services.status
@@ -49,7 +50,6 @@ async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_
             sections = node.overview.sections(0)
             assert sections["positions"]["title"] == "My positions"
             assert "guard" in sections
-            nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(

@@ -45,8 +45,12 @@ class Bench:
         return dict(self.gate.scores.drops(peer))
 
 
-def test_roles_and_the_quota_of_followers() -> None:
-    bench = Bench()
+@pytest.fixture
+def bench():
+    return Bench()
+
+
+def test_roles_and_the_quota_of_followers(bench) -> None:
     gate = bench.gate
     assert gate.role(MEMBER) is Role.COMMITTEE
     assert gate.role(BONDED) is Role.BONDED
@@ -61,8 +65,7 @@ def test_roles_and_the_quota_of_followers() -> None:
     assert gate.refusal_reason(ME) is Reason.DUPLICATE
 
 
-def test_metrics_drop_the_labels_of_former_keepers() -> None:
-    bench = Bench()
+def test_metrics_drop_the_labels_of_former_keepers(bench) -> None:
     for peer in OTHERS:
         bench.gate.set_roles(frozenset({ME, MEMBER}), frozenset({peer}))
         for sender in (peer, MEMBER):
@@ -81,8 +84,7 @@ def test_metrics_drop_the_labels_of_former_keepers() -> None:
     assert f"{{{label}}} {len(OTHERS) + 1}.0" in bench.metrics.exposition().decode()
 
 
-def test_oversize_is_rejected_and_rate_is_limited() -> None:
-    bench = Bench()
+def test_oversize_is_rejected_and_rate_is_limited(bench) -> None:
     assert not bench.take(MEMBER, bytes(101))
     assert bench.drops(MEMBER) == {Reason.OVERSIZE: 1}
     bench = Bench()
@@ -100,14 +102,12 @@ def test_bytes_are_limited_beside_frames() -> None:
     assert not gate.admit_message(MEMBER, 100, 1000)
 
 
-def test_requests_have_their_own_rate() -> None:
-    bench = Bench()
+def test_requests_have_their_own_rate(bench) -> None:
     admitted = sum(bench.gate.admit_request(MEMBER) for _ in range(1000))
     assert admitted == LIMITS.requests_burst
 
 
-def test_a_follower_gets_a_share_of_every_rate() -> None:
-    bench = Bench()
+def test_a_follower_gets_a_share_of_every_rate(bench) -> None:
     spoken = sum(bench.gate.admit_message(FOLLOWER, 1, 10) for _ in range(2000))
     assert spoken == int(LIMITS.frames_burst * LIMITS.follower_share)
     other = peer_id_of(bytes([77]) * 32)
@@ -116,8 +116,7 @@ def test_a_follower_gets_a_share_of_every_rate() -> None:
     assert sum(bench.gate.admit_message(BONDED, 1, 10) for _ in range(2000)) == LIMITS.frames_burst
 
 
-def test_an_offender_is_disconnected_once_and_banned() -> None:
-    bench = Bench()
+def test_an_offender_is_disconnected_once_and_banned(bench) -> None:
     bench.take(MEMBER)
     for _ in range(5):
         bench.gate.report(MEMBER, Reject(Reason.BAD_SIGNATURE))
@@ -135,21 +134,18 @@ def test_an_offender_is_disconnected_once_and_banned() -> None:
     "verdict",
     [*map(Ignore, Reason), *map(Reject, (Reason.RATE_LIMITED, Reason.RECONNECTING))],
 )
-def test_a_member_gets_no_points_for_honest_behaviour(verdict: Ignore | Reject) -> None:
-    bench = Bench()
+def test_a_member_gets_no_points_for_honest_behaviour(verdict: Ignore | Reject, bench) -> None:
     bench.gate.report(MEMBER, verdict, 10_000)
     assert bench.drops(MEMBER) == {verdict.reason: 10_000}
     assert (bench.gate.scores.score(MEMBER, 0.0), bench.cut) == (0.0, [])
 
 
-def test_a_bonded_keeper_without_a_seat_gets_points_for_a_flood() -> None:
-    bench = Bench()
+def test_a_bonded_keeper_without_a_seat_gets_points_for_a_flood(bench) -> None:
     bench.gate.report(BONDED, Ignore(Reason.RATE_LIMITED), 10_000)
     assert bench.cut == [(BONDED, Reason.RATE_LIMITED)]
 
 
-def test_a_member_over_its_rate_is_throttled_without_loss() -> None:
-    bench = Bench()
+def test_a_member_over_its_rate_is_throttled_without_loss(bench) -> None:
     admitted = 0
     for _ in range(100):
         bench.now += bench.gate.throttle_delay(MEMBER, 1) + 1e-9
@@ -188,8 +184,7 @@ async def test_two_streams_of_a_member_lose_nothing_either(autojump_clock: objec
     assert kept == 1000
 
 
-def test_a_backlog_after_a_local_stall_is_not_penalized() -> None:
-    bench = Bench()
+def test_a_backlog_after_a_local_stall_is_not_penalized(bench) -> None:
     bench.gate.record_alive()
     bench.now = 30.0
     bench.gate.count_flood_drops(BONDED, 10_000)
@@ -224,8 +219,7 @@ def test_at_most_f_members_are_banned() -> None:
     store.close()
 
 
-def test_only_current_and_former_keepers_may_send_large_frames() -> None:
-    bench = Bench()
+def test_only_current_and_former_keepers_may_send_large_frames(bench) -> None:
     long = LIMITS.frame_bytes
     assert [bench.gate.frame_limit(peer) for peer in (MEMBER, BONDED)] == [long, long]
     assert bench.gate.frame_limit(FOLLOWER) == FOLLOWER_FRAME_BYTES
@@ -234,8 +228,7 @@ def test_only_current_and_former_keepers_may_send_large_frames() -> None:
     assert bench.gate.frame_limit(FOLLOWER) == long
 
 
-def test_allow_returns_the_removed_peers() -> None:
-    bench = Bench()
+def test_allow_returns_the_removed_peers(bench) -> None:
     assert bench.gate.set_roles(frozenset({BONDED}), frozenset()) == (MEMBER,)
     assert bench.gate.role(MEMBER) is Role.FOLLOWER
 
@@ -252,8 +245,7 @@ def test_scores_survive_a_restart() -> None:
     store.close()
 
 
-def test_peer_rows_show_latency_and_traffic() -> None:
-    bench = Bench()
+def test_peer_rows_show_latency_and_traffic(bench) -> None:
     bench.gate.record_round_trip(MEMBER, 0.1)
     bench.gate.record_round_trip(MEMBER, 0.2)
     bench.gate.record_lateness(MEMBER, 0.05)
@@ -265,8 +257,7 @@ def test_peer_rows_show_latency_and_traffic() -> None:
     assert [row.peer for row in bench.gate.peers()] == sorted([MEMBER, BONDED])
 
 
-def test_followers_share_one_metric_label() -> None:
-    bench = Bench()
+def test_followers_share_one_metric_label(bench) -> None:
     for number in range(50):
         follower = peer_id_of(number.to_bytes(32, "big"))
         bench.gate.admit_message(follower, 1, 10)
@@ -280,8 +271,7 @@ def test_followers_share_one_metric_label() -> None:
     assert named == {"follower", peer_id_text(MEMBER)}
 
 
-def test_counters_of_followers_are_bounded() -> None:
-    bench = Bench()
+def test_counters_of_followers_are_bounded(bench) -> None:
     for number in range(2000):
         bench.gate.admit_message(peer_id_of(number.to_bytes(32, "big")), 1, 10)
     assert len(bench.gate.peers()) <= 4 * LIMITS.connections + 2

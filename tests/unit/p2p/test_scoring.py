@@ -27,8 +27,12 @@ def offend(scores: Scores, reason: Reason, times: int, now: float = 0.0) -> Peer
     return scores.standing(PEER, now)
 
 
-def test_repeated_offences_mute_and_then_ban_a_peer() -> None:
-    scores = Scores()
+@pytest.fixture
+def scores():
+    return Scores()
+
+
+def test_repeated_offences_mute_and_then_ban_a_peer(scores) -> None:
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.GOOD
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.MUTED
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.BANNED
@@ -47,8 +51,7 @@ def test_a_ban_expires_and_doubles_up_to_a_limit() -> None:
     assert scores.standing(PEER, now + BAN_S) is not PeerStanding.BANNED
 
 
-def test_a_score_halves_in_one_half_life() -> None:
-    scores = Scores()
+def test_a_score_halves_in_one_half_life(scores) -> None:
     offend(scores, Reason.MALFORMED, 1)
     before = scores.score(PEER, 0.0)
     assert scores.score(PEER, HALF_LIFE_S) == pytest.approx(before / 2)
@@ -56,44 +59,38 @@ def test_a_score_halves_in_one_half_life() -> None:
 
 
 @pytest.mark.parametrize("reason", [Reason.QUEUE_FULL, Reason.DUPLICATE, Reason.STALE])
-def test_honest_traffic_never_mutes(reason: Reason) -> None:
-    scores = Scores()
+def test_honest_traffic_never_mutes(reason: Reason, scores) -> None:
     for second in range(600):
         for _ in range(5):
             scores.apply(PEER, Ignore(reason), float(second))
     assert scores.standing(PEER, 600.0) is PeerStanding.GOOD
 
 
-def test_ignored_messages_cost_few_points_for_any_reason() -> None:
-    scores = Scores()
+def test_ignored_messages_cost_few_points_for_any_reason(scores) -> None:
     for _ in range(100):
         scores.apply(PEER, Ignore(Reason.MALFORMED), 0.0)
     assert scores.standing(PEER, 0.0) is PeerStanding.GOOD
 
 
-def test_a_flood_of_anything_adds_up() -> None:
-    scores = Scores()
+def test_a_flood_of_anything_adds_up(scores) -> None:
     for _ in range(600):
         scores.apply(PEER, Ignore(Reason.RATE_LIMITED), 0.0)
     assert scores.standing(PEER, 0.0) is PeerStanding.BANNED
 
 
-def test_acceptance_is_free_and_leaves_no_entry() -> None:
-    scores = Scores()
+def test_acceptance_is_free_and_leaves_no_entry(scores) -> None:
     assert scores.apply(PEER, ACCEPT, 0.0) is PeerStanding.GOOD
     assert scores.records() == ()
 
 
-def test_a_ban_survives_a_restart() -> None:
-    scores = Scores()
+def test_a_ban_survives_a_restart(scores) -> None:
     offend(scores, Reason.BAD_SIGNATURE, 3)
     again = Scores(scores.records())
     assert again.standing(PEER, 1.0) is PeerStanding.BANNED
     assert again.standing(PEER, BAN_S) is not PeerStanding.BANNED
 
 
-def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    scores = Scores()
+def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatch, scores) -> None:
     offend(scores, Reason.BAD_SIGNATURE, 1)
 
     def made(peer: bytes, *fields: float) -> tuple[bytes, ...]:
@@ -104,16 +101,14 @@ def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatc
     assert scores.records() == ((PEER,),)
 
 
-def test_drops_are_sorted_by_frequency() -> None:
-    scores = Scores()
+def test_drops_are_sorted_by_frequency(scores) -> None:
     scores.apply(PEER, Ignore(Reason.STALE), 0.0)
     scores.apply(PEER, Ignore(Reason.DUPLICATE), 0.0)
     scores.apply(PEER, Ignore(Reason.DUPLICATE), 0.0)
     assert scores.drops(PEER) == ((Reason.DUPLICATE, 2), (Reason.STALE, 1))
 
 
-def test_the_score_table_is_bounded() -> None:
-    scores = Scores()
+def test_the_score_table_is_bounded(scores) -> None:
     for number in range(MAX_SCORED_PEERS + 100):
         scores.apply(number.to_bytes(4, "big"), Reject(Reason.MALFORMED), 0.0)
     assert len(scores.records()) == MAX_SCORED_PEERS

@@ -87,8 +87,12 @@ def decision(number, expiry=0):
     return Decision("Echo", CHAIN, VAULT, number.to_bytes(2), number.to_bytes(32), (), expiry)
 
 
-def test_a_network_starts_empty_and_can_agree_on_block_zero():
-    views = ScriptedViews()
+@pytest.fixture
+def views():
+    return ScriptedViews()
+
+
+def test_a_network_starts_empty_and_can_agree_on_block_zero(views):
     header = views.snapshot.header
     assert (header.view, header.tick, header.totals) == (0, 0, Totals(0, 0, 0, 0))
     assert views.view(number=7).cut[CHAIN].number == 0
@@ -109,8 +113,7 @@ def test_only_a_used_decision_counts_as_executed_and_only_once():
     ("epoch", "key_end", "expiries"),
     [(1, 50, [0, 48, 50]), (2, 50, [49, 48, 49]), (2, None, [0, 48, 50])],
 )
-def test_decisions_of_an_earlier_epoch_expire_with_its_key(epoch, key_end, expiries):
-    views = ScriptedViews()
+def test_decisions_of_an_earlier_epoch_expire_with_its_key(epoch, key_end, expiries, views):
     views.view([decision(1), decision(2, 48), decision(3, 50)])
     views.setting = replace(views.setting, epoch=epoch)
     logs = (
@@ -122,8 +125,7 @@ def test_decisions_of_an_earlier_epoch_expire_with_its_key(epoch, key_end, expir
 
 
 @pytest.mark.parametrize(("epoch", "decided"), [(1, 0), (2, 1)])
-def test_only_the_next_epoch_decides_after_an_epochs_last_snapshot(epoch, decided):
-    views = ScriptedViews()
+def test_only_the_next_epoch_decides_after_an_epochs_last_snapshot(epoch, decided, views):
     last = views.view()
     views.setting = replace(views.setting, epoch=epoch, is_last=lambda state: True)
     following = views.view([decision(1)])
@@ -131,8 +133,7 @@ def test_only_the_next_epoch_decides_after_an_epochs_last_snapshot(epoch, decide
 
 
 @pytest.mark.parametrize("free", [0, 1, 2])
-def test_repeated_decisions_take_only_the_places_that_new_ones_leave(free):
-    views = ScriptedViews()
+def test_repeated_decisions_take_only_the_places_that_new_ones_leave(free, views):
     views.view()
     views.view(
         [
@@ -166,8 +167,7 @@ def test_a_failure_of_the_machine_stops_the_view(error):
 
 
 @pytest.mark.parametrize(("complete_after", "is_missing"), [(-1, False), (0, False), (1, True)])
-def test_a_table_that_was_pruned_past_the_parents_cut_is_missing(complete_after, is_missing):
-    views = ScriptedViews()
+def test_a_table_that_was_pruned_past_the_parents_cut_is_missing(complete_after, is_missing, views):
     parent = views.view()
     block_hash, table = views.tables.blocks[0]
     views.tables.blocks[0] = block_hash, replace(table, complete_after=complete_after)
@@ -184,8 +184,7 @@ def test_only_the_agreed_parts_of_a_snapshot_are_compared_and_printed():
     assert (fetched, repr(fetched)) == (derived, repr(derived))
 
 
-def test_a_view_without_changes_evaluates_and_hashes_no_account_again():
-    views = ScriptedViews()
+def test_a_view_without_changes_evaluates_and_hashes_no_account_again(views):
     first, second = views.view(logs=[balance_log(keccak(b"alice"), 10**9)]), views.view()
     assert second.book.columns is first.book.columns
     assert second.cache.accounts is first.cache.accounts
@@ -220,9 +219,8 @@ def test_a_block_of_the_cut_has_the_layout_that_the_vault_reads():
     ],
 )
 def test_a_fresh_price_is_disputed_if_it_is_in_doubt_or_stops_withdrawals(
-    price, stopped, is_disputed
+    price, stopped, is_disputed, views
 ):
-    views = ScriptedViews()
     views.view()
     tripped = {} if stopped is None else {CHAIN: {(USDC, stopped): BreakerLevel.STOP}}
     context = replace(views.context, prices={USDC: price} if price else {}, tripped=tripped)
@@ -233,15 +231,13 @@ def test_a_fresh_price_is_disputed_if_it_is_in_doubt_or_stops_withdrawals(
     ("covers", "pays"),
     [({}, True), ({CHAIN: PoolCover(0, 0)}, True), ({CHAIN: PoolCover(-1, 0, 500_000)}, False)],
 )
-def test_a_pool_pays_unless_its_cover_says_otherwise(covers, pays):
-    views = ScriptedViews()
+def test_a_pool_pays_unless_its_cover_says_otherwise(covers, pays, views):
     views.view()
     assert replace(views.context, covers=covers).pool_pays(CHAIN) == pays
 
 
 @pytest.mark.parametrize(("ticks_early", "is_adopted"), [(1, False), (0, True)])
-def test_a_proposal_applies_from_the_first_tick_after_three_days(ticks_early, is_adopted):
-    views = ScriptedViews()
+def test_a_proposal_applies_from_the_first_tick_after_three_days(ticks_early, is_adopted, views):
     initial = views.setting.parameters
     proposed = replace(initial, competition=replace(initial.competition, lock_minimum=11 * 10**6))
     data = abi_encode(["uint64", "bytes"], [GENESIS_MS // 1000, proposed.encode()])
@@ -263,8 +259,7 @@ def test_a_forged_credit_blocks_releases_for_a_week_from_the_views_second(tick, 
     assert views.context.forgery.recipients == {thief: GENESIS_MS // 1000 + second + 7 * 86_400}
 
 
-def test_expired_leaves_that_contracts_still_accept_are_remembered():
-    views = ScriptedViews()
+def test_expired_leaves_that_contracts_still_accept_are_remembered(views):
     views.view([replace(decision(1, 1), kind="Stop"), decision(2, 1)])
     views.view()
     states = views.view().state.rules
@@ -279,8 +274,7 @@ def test_the_rules_run_once_in_a_view_whose_engines_agree():
 @pytest.mark.parametrize(
     ("changes", "chains"), [({}, [CHAIN]), ({"cut": {}}, []), ({"tables": {}}, [])]
 )
-def test_rules_read_only_chains_with_an_agreed_block_and_its_table(changes, chains):
-    views = ScriptedViews()
+def test_rules_read_only_chains_with_an_agreed_block_and_its_table(changes, chains, views):
     views.view()
     assert [spec.id for spec, _ in replace(views.context, **changes).chains_at_cut()] == chains
 

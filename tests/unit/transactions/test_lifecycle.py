@@ -40,6 +40,7 @@ from keeper.transactions.request import (
     TransactionRequest,
 )
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction
+from tests.support.blocks import in_background
 
 CHAIN = ChainId(7)
 GWEI = 10**9
@@ -209,10 +210,8 @@ def test_a_lookup_is_recorded_at_most_once_per_interval() -> None:
         key, stories = (0).to_bytes(4, "big"), []
         for later in (LOOKUP_INTERVAL_S - 1, LOOKUP_INTERVAL_S, LOOKUP_INTERVAL_S + 1):
             journal = GroupCommit(ledger, lambda later=later: NOW + later)  # type: ignore[misc]
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(journal.run)
+            async with in_background(journal.run):
                 assert await journal.find_task(key) is not None
-                nursery.cancel_scope.cancel()
             stories.append(len(ledger.history(key)))
         assert stories == [4, 5, 5]
 

@@ -16,6 +16,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
 from tests.support.bitcoin.daemon import NETWORK, FakeDaemon, daemon_at, mined
 from tests.support.bitcoin.vault import COINS, HUB, Hub
+from tests.support.blocks import in_background
 
 YEAR = 52_560
 
@@ -198,8 +199,7 @@ async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, 
     daemon = FaultyDaemon(400, lambda number, call: call[0] == "getblock" and 20 < number < 80)
     chain = connect(daemon)
     watcher = Watcher(chain.spec, chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         for condition in (lambda: "503" in watcher.last_error, lambda: chain.scan.height > 200):
             for _ in range(600):
                 if condition():
@@ -213,7 +213,6 @@ async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, 
         await trio.sleep(5)
         assert (watcher.index.newest.number, watcher.last_error, chain.progress) == (398, "", "")
         assert (chain.is_catching_up, watcher.is_reading_history) == (False, False)
-        nursery.cancel_scope.cancel()
 
 
 async def test_the_scan_shows_progress_to_its_end_and_is_no_daily_load(connect, autojump_clock):
@@ -243,8 +242,7 @@ async def test_a_block_from_the_future_is_an_explained_wait_and_no_error(connect
         daemon.mine(time=hub.now + ahead_s)
     chain = connect(daemon, hub, clock=lambda: hub.now)
     watcher = Watcher(chain.spec, chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         await trio.sleep(5)
         assert (watcher.index.newest.number, watcher.last_error) == (10, "")
         assert watcher.waiting == (
@@ -262,4 +260,3 @@ async def test_a_block_from_the_future_is_an_explained_wait_and_no_error(connect
             assert (watcher.index.newest.number, watcher.waiting[:8]) == (newest, waiting)
             assert watcher.last_error == ""
         assert daemon.answered.count("getblock") == 13
-        nursery.cancel_scope.cancel()

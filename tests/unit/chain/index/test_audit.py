@@ -25,6 +25,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.perps import POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.settings.network import ChainSpec
+from tests.support.blocks import in_background
 from tests.support.shared_data import ROOT
 
 CHAIN = ChainId(7)
@@ -138,8 +139,7 @@ async def test_a_disproven_index_is_no_longer_served(
     made_up = IndexedLog(VAULT, (BALANCE_TOPIC, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
     chain.lie = (ChainLog(ref, 0, bytes(32), made_up.address, made_up.topics, made_up.data),)
     watcher = Watcher(SPEC, chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         while watcher.index.newest is None:
             await watcher.moved.wait()
         newest = watcher.index.newest
@@ -157,7 +157,6 @@ async def test_a_disproven_index_is_no_longer_served(
         assert "contradict a state proof" in watcher.last_error, (
             "a new block does not make it right"
         )
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(("takes_s", "interval_s"), [(0.1, 10), (1.0, 25), (9.0, 60)])
@@ -229,8 +228,7 @@ async def test_a_proof_at_the_head_is_compared_once_its_block_is_final(autojump_
     if change == "logged":
         chain.later = (replace(deposit, block=head, data=encode(["uint256"], [900])),)
     watcher = Watcher(SPEC, chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         await trio.sleep(2.5 * AUDIT_S)
         assert (watcher.unproven, watcher.is_contradicted) == ("", False)
         if change == "orphaned":
@@ -238,7 +236,6 @@ async def test_a_proof_at_the_head_is_compared_once_its_block_is_final(autojump_
         chain.mine(6)
         await trio.sleep(AUDIT_S)
         assert watcher.is_contradicted is (change == "omitted")
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(("batches", "proofs"), [(1, 2), (4, 5)])

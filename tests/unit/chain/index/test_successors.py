@@ -18,6 +18,7 @@ from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.records.vault import BALANCE_TOPIC, SUCCEEDED_TOPIC, balances, totals, vaults
 from keeper.settings.network import ChainSpec, Token
+from tests.support.blocks import in_background
 
 CHAIN = ChainId(7)
 OLD, NEXT, LAST, TOKEN = b"\xa0" * 20, b"\xa1" * 20, b"\xa2" * 20, b"\xee" * 20
@@ -75,8 +76,7 @@ class Chain(SimulatedChain):
 
 async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[int, bytes]:
     """Mine blocks, and return the root at every block that the watcher indexed."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         with trio.fail_after(20):
             while watcher.index.newest is None or watcher.index.newest.number < last:
                 if (await chain.head()).ref.number <= last:
@@ -84,9 +84,7 @@ async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[in
                 await trio.sleep(0.01)
         with patch("keeper.chain.index.accounts.HEADS_PER_CHAIN", 100):
             heads = watcher.index.recent()
-        totals = {head.number: head.account_root for head in heads if head.number <= last}
-        nursery.cancel_scope.cancel()
-    return totals
+        return {head.number: head.account_root for head in heads if head.number <= last}
 
 
 @pytest.mark.slow

@@ -23,12 +23,14 @@ from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import ChainId, symbol
 from keeper.network.epoch.observer import ChainObserver
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
+from tests.support.blocks import in_background
 from tests.support.peers.fleet import committee_of, seed_of
 
 CHAIN = ChainId(7)
@@ -76,22 +78,24 @@ class Chain(SimulatedChain):
 @asynccontextmanager
 async def watched(chain: Chain) -> Any:
     watcher = Watcher(replace(SPEC, id=chain.id), chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         with trio.fail_after(20):
             yield watcher
-        nursery.cancel_scope.cancel()
 
 
 def price(dollars: int, at: int) -> SeenPrice:
     return SeenPrice(FEED.market, dollars * 10**8, at)
 
 
+@pytest.fixture
+async def chain():
+    return Chain()
+
+
 @pytest.mark.parametrize(("delivery_s", "age_s"), [(20, 20), (-20, 0)])
 async def test_a_round_has_the_time_of_its_observation_but_none_after_its_arrival(
-    autojump_clock: object, delivery_s: int, age_s: int
+    autojump_clock: object, delivery_s: int, age_s: int, chain
 ) -> None:
-    chain = Chain()
     chain.delivery_s = delivery_s
     async with watched(chain) as watcher:
         await watcher.refresh()
@@ -104,8 +108,7 @@ async def start_briefly(watcher: Watcher) -> None:
         await watcher.run()
 
 
-async def test_a_cancelled_refresh_still_updates_the_prices() -> None:
-    chain = Chain()
+async def test_a_cancelled_refresh_still_updates_the_prices(chain) -> None:
     async with watched(chain) as watcher:
         await watcher.refresh()
         assert watcher.prices == (price(3_000, 1_700_000_000),)
@@ -121,8 +124,7 @@ async def test_a_cancelled_refresh_still_updates_the_prices() -> None:
         assert watcher.prices == (price(2_900, 1_700_000_015),), "nobody waited, and it came"
 
 
-async def test_the_last_prices_are_kept_while_the_chain_is_unreadable() -> None:
-    chain = Chain()
+async def test_the_last_prices_are_kept_while_the_chain_is_unreadable(chain) -> None:
     async with watched(chain) as watcher:
         await watcher.refresh()
         chain.mine()
@@ -133,8 +135,7 @@ async def test_the_last_prices_are_kept_while_the_chain_is_unreadable() -> None:
         assert "two against one" in watcher.last_error
 
 
-async def test_an_invalid_feed_is_reported_and_retried() -> None:
-    chain = Chain()
+async def test_an_invalid_feed_is_reported_and_retried(chain) -> None:
     chain.decimals = -1
     async with watched(chain) as watcher:
         await watcher.refresh()
@@ -150,16 +151,13 @@ async def test_an_invalid_feed_is_reported_and_retried() -> None:
 async def test_a_feed_without_decimals_does_not_stop_the_other_feeds() -> None:
     missing = Feed(symbol("BTC-USD"), b"\xfd" * 20)
     watcher = Watcher(replace(SPEC, feeds=(missing, FEED)), Chain())
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         await watcher.refresh()
-        nursery.cancel_scope.cancel()
     assert watcher.prices == (price(3_000, 1_700_000_000),)
     assert f"BTC-USD feed 0x{missing.address.hex()} has no decimals()" in watcher.last_error
 
 
-async def test_a_price_out_of_range_is_reported_until_it_is_valid() -> None:
-    chain = Chain()
+async def test_a_price_out_of_range_is_reported_until_it_is_valid(chain) -> None:
     chain.answer = (0, 1_700_000_000)
     with capture_logs() as logs:
         async with watched(chain) as watcher:
@@ -175,9 +173,8 @@ async def test_a_price_out_of_range_is_reported_until_it_is_valid() -> None:
     assert [entry["event"] for entry in logs].count("feed_unusable") == 1
 
 
-async def test_an_ancestor_with_another_number_is_refused() -> None:
+async def test_an_ancestor_with_another_number_is_refused(chain) -> None:
     """Each header matches the requested hash, but the walk back would never end."""
-    chain = Chain()
     async with watched(chain) as watcher:
         while watcher.index.newest is None:
             await watcher.moved.wait()
@@ -221,9 +218,8 @@ async def revert_blocks_11_and_12(chain: Chain, watcher: Watcher, cut_number: in
 
 @pytest.mark.usefixtures("_without_threads")
 async def test_a_reverted_cut_is_reported_until_the_curse_and_keeps_its_table(
-    autojump_clock: trio.testing.MockClock,
+    autojump_clock: trio.testing.MockClock, chain
 ) -> None:
-    chain = Chain()
     chain.mine(6)
     async with watched(chain) as watcher:
         cut = await revert_blocks_11_and_12(chain, watcher, 11)
@@ -243,9 +239,8 @@ async def test_a_reverted_cut_is_reported_until_the_curse_and_keeps_its_table(
 
 @pytest.mark.usefixtures("_without_threads")
 async def test_reverted_blocks_above_the_cut_need_no_curse_unless_a_late_view_names_one(
-    autojump_clock: trio.testing.MockClock,
+    autojump_clock: trio.testing.MockClock, chain
 ) -> None:
-    chain = Chain()
     chain.mine(6)
     async with watched(chain) as watcher:
         await revert_blocks_11_and_12(chain, watcher, 10)
@@ -260,9 +255,8 @@ async def test_reverted_blocks_above_the_cut_need_no_curse_unless_a_late_view_na
 
 
 async def test_a_final_block_that_vanishes_does_not_stop_the_watcher(
-    autojump_clock: trio.testing.MockClock,
+    autojump_clock: trio.testing.MockClock, chain
 ) -> None:
-    chain = Chain()
     hidden: set[bytes] = set()
     plain = chain.block
 
@@ -284,19 +278,16 @@ async def test_a_final_block_that_vanishes_does_not_stop_the_watcher(
 
 async def indexed(watcher: Watcher, last: int) -> list[int]:
     """Return the blocks that are held once a watcher has taken block `last`."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watcher.run)
+    async with in_background(watcher.run):
         with trio.fail_after(20):
             while (newest := watcher.index.newest) is None or newest.number < last:
                 await watcher.moved.wait()
-        nursery.cancel_scope.cancel()
     return [number for number in range(last + 5) if watcher.index.hash_at(number) is not None]
 
 
 @pytest.mark.parametrize("cut", ["there", "none", "gone"])
-async def test_a_restart_begins_where_the_newest_archived_view_was_cut(cut: str) -> None:
+async def test_a_restart_begins_where_the_newest_archived_view_was_cut(cut: str, chain) -> None:
     """Views that were agreed after it but not archived can then be derived again."""
-    chain = Chain()
     at = chain.mine(3)
     chain.mine(10)
     named = SeenHead(CHAIN, at.number, b"\x01" * 32 if cut == "gone" else at.hash, bytes(32), 0)
@@ -341,7 +332,7 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
         assert body is not None
         seen.append(body)
 
-    async with watched(chain) as watcher, trio.open_nursery() as nursery:
+    async with watched(chain) as watcher, background_tasks() as nursery:
         observer = ChainObserver(
             network,
             committee_of(3),
@@ -357,7 +348,6 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
         assert [body.tick for body in seen] == list(range(1, len(seen) + 1))
         assert len(seen) > 12
         assert {body.prices for body in seen} == {(price(3_000, 1_700_000_000),)}
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("fault", ["", "halted", "unreadable"])
@@ -365,7 +355,7 @@ async def test_the_feed_of_a_halted_chain_does_not_dispute_a_crash(autojump_cloc
     specs = SPEC, replace(SPEC, id=ChainId(8))
     network = NetworkSpec(bytes(32), 2 * 10**12, 1_000, CHAIN, specs, rule_set=RULE_SET)
     live, frozen, seen = Chain(), Chain(specs[1].id), list[SignedObservation]()
-    async with watched(live) as first, watched(frozen) as second, trio.open_nursery() as nursery:
+    async with watched(live) as first, watched(frozen) as second, background_tasks() as nursery:
         observer = ChainObserver(
             network,
             committee_of(3),
@@ -381,7 +371,6 @@ async def test_the_feed_of_a_halted_chain_does_not_dispute_a_crash(autojump_cloc
         for chain in (live,) if fault == "halted" else (live, frozen):
             chain.mine(70)
         await trio.sleep(3)
-        nursery.cancel_scope.cancel()
     body = decode(seen[-1].body)
     assert body.prices == (price(2_400, 1_700_000_060),)
     assert [feed.price_e8 for feed in body.feeds] == [0 if fault else 3_000 * 10**8]

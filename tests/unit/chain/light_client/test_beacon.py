@@ -29,8 +29,14 @@ def env() -> BeaconEnv:
     return beacon
 
 
-def test_a_finalized_header_follows_the_committee_through_three_periods(env: BeaconEnv) -> None:
-    client = env.client()
+@pytest.fixture
+def client(env):
+    return env.client()
+
+
+def test_a_finalized_header_follows_the_committee_through_three_periods(
+    env: BeaconEnv, client
+) -> None:
     env.grow(10)
     for period in range(4):
         while env.beacon.spec.period(env.now) == period:
@@ -73,9 +79,11 @@ def _accepts(
     ],
 )
 def test_every_flipped_byte_of_an_update_is_refused(
-    env: BeaconEnv, encode: Callable[[Update], bytes], decode: Callable[[bytes, int], Update]
+    env: BeaconEnv,
+    encode: Callable[[Update], bytes],
+    decode: Callable[[bytes, int], Update],
+    client,
 ) -> None:
-    client = env.client()
     env.grow(8)
     raw = encode(env.update())
     before = client.finalized, client.optimistic, client.next, client.best
@@ -104,8 +112,7 @@ def test_every_flipped_byte_of_a_bootstrap_is_refused(env: BeaconEnv) -> None:
             from_bootstrap(spec, root, decode_bootstrap(bytes(bad), SIZE))
 
 
-def test_low_participation_makes_nothing_final(env: BeaconEnv) -> None:
-    client = env.client()
+def test_low_participation_makes_nothing_final(env: BeaconEnv, client) -> None:
     env.grow(8)
     env.beacon.faults.participation = 65
     before = client.finalized
@@ -120,8 +127,7 @@ def test_low_participation_makes_nothing_final(env: BeaconEnv) -> None:
     assert client.process(env.update(), env.now).finalized
 
 
-def test_an_update_without_signers_is_refused(env: BeaconEnv) -> None:
-    client = env.client()
+def test_an_update_without_signers_is_refused(env: BeaconEnv, client) -> None:
     env.grow(8)
     update = env.update()
     nobody = SyncAggregate((False,) * SIZE, update.aggregate.signature)
@@ -129,8 +135,7 @@ def test_an_update_without_signers_is_refused(env: BeaconEnv) -> None:
     assert verdict.reason is Reason.LOW_PARTICIPATION
 
 
-def test_an_equivocation_stops_the_client_for_good(env: BeaconEnv) -> None:
-    client = env.client()
+def test_an_equivocation_stops_the_client_for_good(env: BeaconEnv, client) -> None:
     env.grow(8)
     env.beacon.faults.equivocating = True
     first, other = env.update(), env.update()
@@ -145,8 +150,9 @@ def test_an_equivocation_stops_the_client_for_good(env: BeaconEnv) -> None:
     assert client.finalized == before
 
 
-def test_a_stalled_chain_finalizes_nothing_new_and_its_trust_expires(env: BeaconEnv) -> None:
-    client = env.client()
+def test_a_stalled_chain_finalizes_nothing_new_and_its_trust_expires(
+    env: BeaconEnv, client
+) -> None:
     env.grow(8)
     assert client.process(env.update(), env.now).finalized
     env.beacon.faults.stalled = True
@@ -168,8 +174,7 @@ def test_an_old_update_is_stale(env: BeaconEnv) -> None:
     assert client.process(old, env.now).reason is Reason.STALE
 
 
-def test_a_committee_of_outsiders_is_refused(env: BeaconEnv) -> None:
-    client = env.client()
+def test_a_committee_of_outsiders_is_refused(env: BeaconEnv, client) -> None:
     env.grow(8)
     env.beacon.faults.strangers = True
     verdict = client.process(env.update(), env.now)
@@ -180,8 +185,7 @@ def test_a_committee_of_outsiders_is_refused(env: BeaconEnv) -> None:
     assert refused.value.reason is Reason.WRONG_COMMITTEE
 
 
-def test_another_next_committee_is_refused(env: BeaconEnv) -> None:
-    client = env.client()
+def test_another_next_committee_is_refused(env: BeaconEnv, client) -> None:
     env.grow(8)
     assert client.process(env.update(), env.now).finalized
     assert client.next is not None
@@ -203,8 +207,9 @@ def test_a_bootstrap_of_another_block_or_too_old_is_refused(env: BeaconEnv) -> N
         assert refused.value.reason is reason
 
 
-def test_updates_that_skip_a_period_or_come_from_the_future_are_refused(env: BeaconEnv) -> None:
-    client = env.client()
+def test_updates_that_skip_a_period_or_come_from_the_future_are_refused(
+    env: BeaconEnv, client
+) -> None:
     env.grow(8)
     update = env.update()
     assert client.process(update, update.signature_slot - 1).reason is Reason.TOO_FAR_AHEAD
@@ -212,8 +217,7 @@ def test_updates_that_skip_a_period_or_come_from_the_future_are_refused(env: Bea
     assert client.process(env.update(), env.now).reason is Reason.TOO_FAR_AHEAD
 
 
-def test_headers_and_committees_with_invalid_branches_are_refused(env: BeaconEnv) -> None:
-    client = env.client()
+def test_headers_and_committees_with_invalid_branches_are_refused(env: BeaconEnv, client) -> None:
     env.grow(8)
     update = env.update()
     wrong = [
@@ -226,8 +230,7 @@ def test_headers_and_committees_with_invalid_branches_are_refused(env: BeaconEnv
     assert client.process(late, env.now).reason is Reason.MALFORMED
 
 
-def test_the_best_update_can_be_forced_only_after_a_whole_period(env: BeaconEnv) -> None:
-    client = env.client()
+def test_the_best_update_can_be_forced_only_after_a_whole_period(env: BeaconEnv, client) -> None:
     env.grow(8)
     env.beacon.faults.participation = 50
     update = env.update()

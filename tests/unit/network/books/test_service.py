@@ -10,6 +10,7 @@ from keeper.common.units import symbol
 from keeper.devnet.services import stand_in_books
 from keeper.network.books.service import Books, medians
 from keeper.settings.sections import BOOK_EXCHANGES, Quotes
+from tests.support.blocks import in_background
 from tests.support.exchanges.memory_books import SETTINGS, memory_books
 from tests.support.manual_clock import TrioClock
 
@@ -27,11 +28,9 @@ def virtual_unix_time():
 async def reading(prices, markets=(ETH,), opened=None):
     books = Books(SETTINGS, markets)
     with memory_books(prices, opened):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(books.run)
+        async with in_background(books.run):
             await trio.sleep(3.2)
             yield books
-            nursery.cancel_scope.cancel()
 
 
 def alerts(books):

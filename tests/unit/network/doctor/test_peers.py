@@ -3,7 +3,6 @@
 from types import SimpleNamespace
 
 import pytest
-import trio
 
 from keeper.devnet.chains import free_port
 from keeper.network.doctor import peers
@@ -29,15 +28,13 @@ def test_loopback_is_bad_unless_the_whole_network_is_local(p2p, rpc, grades):
     assert [finding.grade for finding in peers.loopback(settings)] == grades
 
 
-async def test_a_peer_dials_back_while_the_node_is_stopped():
+async def test_a_peer_dials_back_while_the_node_is_stopped(nursery):
     helper = Libp2pNetwork(bytes(32), "/ip4/127.0.0.1/tcp/0")
     listen, closed = (f"/ip4/127.0.0.1/tcp/{free_port()}" for _ in range(2))
-    async with trio.open_nursery() as nursery:
-        (address,) = await nursery.start(helper.run)
-        known = (f"{address}/p2p/{peer_id_text(helper.me)}",)
-        for announced, grade in ((listen, Grade.OK), (closed, Grade.WARNING)):
-            settings = SimpleNamespace(p2p=P2p(listen, known, (announced,)))
-            (finding,) = await peers.dial_back(settings, None)
-            assert finding.grade is grade, finding
-        assert "cannot dial port" in finding.message
-        nursery.cancel_scope.cancel()
+    (address,) = await nursery.start(helper.run)
+    known = (f"{address}/p2p/{peer_id_text(helper.me)}",)
+    for announced, grade in ((listen, Grade.OK), (closed, Grade.WARNING)):
+        settings = SimpleNamespace(p2p=P2p(listen, known, (announced,)))
+        (finding,) = await peers.dial_back(settings, None)
+        assert finding.grade is grade, finding
+    assert "cannot dial port" in finding.message

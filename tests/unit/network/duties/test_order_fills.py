@@ -9,15 +9,18 @@ import trio
 from keeper.chain.index.table import IndexedLog as Entry
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.common.timing.round_robin import TURN_S
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
-from keeper.network.duties.due_calls.schedule import BATCH_SIZE
+from keeper.network.duties.due_calls.call import KINDS, DueCall
+from keeper.network.duties.due_calls.schedule import BATCH_SIZE, CallSchedule
 from keeper.network.duties.due_calls.sender import POLL_S
 from keeper.network.duties.head_logs import ACTIVE_S, IDLE_CHECK_S
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import RULE_SET
+from tests.support.blocks import in_background
 from tests.support.due_calls import StubChain, run_member
 from tests.support.models.snapshots import setting
 
@@ -92,14 +95,12 @@ async def test_the_next_member_fills_what_the_first_does_not(autojump_clock: obj
             await trio.sleep(1)
             venue.emit(ORDERED_TOPIC, account_id(9), 1)  # an order without a price
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(mine)
+    async with in_background(mine):
         for member in range(4):
             venue.sent.clear()
             began = trio.current_time()
             assert (await run(venue, 20, me=member, size=4))[0] == account_id(0)
             assert venue.sent[0][0] - began == pytest.approx(member * TURN_S, abs=POLL_S)
-        nursery.cancel_scope.cancel()
 
 
 async def test_one_address_on_two_chains_is_two_venues(autojump_clock: object) -> None:
@@ -164,34 +165,31 @@ class IdleRollup(Venue):
 @pytest.mark.parametrize("phase_s", [1, 9, 17])
 @pytest.mark.parametrize("in_reorg", [False, True])
 async def test_the_first_order_after_a_pause_is_filled_at_the_next_head(
-    autojump_clock: object, phase_s: int, in_reorg: bool
+    autojump_clock: object, phase_s: int, in_reorg: bool, nursery
 ) -> None:
     venue = IdleRollup(pays={account_id(0): FEE})
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(venue.mine)
-        nursery.start_soon(run, venue, 2 * ACTIVE_S)
-        await trio.sleep(ACTIVE_S + 96 + phase_s)
-        if in_reorg:  # the order replaces a block that was read
-            venue.logs.pop()
-            venue.branch = b"other"
-        venue.emit(ORDERED_TOPIC, account_id(0), 1)
-        if in_reorg:
-            venue.emit(bytes(32), account_id(9), 0)
-        await trio.sleep(POLL_S + in_reorg * (IDLE_CHECK_S + 8))
-        assert venue.sent
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(venue.mine)
+    nursery.start_soon(run, venue, 2 * ACTIVE_S)
+    await trio.sleep(ACTIVE_S + 96 + phase_s)
+    if in_reorg:  # the order replaces a block that was read
+        venue.logs.pop()
+        venue.branch = b"other"
+    venue.emit(ORDERED_TOPIC, account_id(0), 1)
+    if in_reorg:
+        venue.emit(bytes(32), account_id(9), 0)
+    await trio.sleep(POLL_S + in_reorg * (IDLE_CHECK_S + 8))
+    assert venue.sent
 
 
 async def test_the_requests_of_an_idle_member(autojump_clock: object) -> None:
     """The member's other work takes about 55,000 of its 75,000 requests a day."""
     venue = IdleRollup()
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         nursery.start_soon(venue.mine)
         nursery.start_soon(run, venue, ACTIVE_S + 3_600)
         await trio.sleep(ACTIVE_S)
         venue.requests = 0
         await trio.sleep(3_600)
-        nursery.cancel_scope.cancel()
     assert 24 * venue.requests < 16_000
 
 
@@ -228,3 +226,55 @@ async def test_calls_that_cannot_be_simulated_are_pending_with_the_cause(autojum
     await run(venue, 5)
     (work,) = venue.pending
     assert (work.name, "calls are disabled" in work.cause) == ("simulation of Perps.fill", True)
+
+
+@pytest.mark.parametrize("delay_s", [10, 30])
+@pytest.mark.parametrize(("after_s", "members"), [(10, 0), (30, 1), (42, 1), (50, 0)])
+def test_one_member_simulates_a_fill_again_while_it_is_about_to_become_due(
+    delay_s, after_s, members
+):
+    age_s = delay_s + after_s
+    call = DueCall(1, bytes(20), "fill", (bytes(32), bytes(32)), first=2, urgent=True)
+    schedules = [CallSchedule(KINDS["fill"], member, 4, delay_s) for member in range(4)]
+    for schedule in schedules:
+        schedule.update([call], 0)
+        schedule.simulated(call, "head", age_s - 2, succeeds=False, passes=True)
+    assert sum(len(schedule.to_simulate("head", age_s)) for schedule in schedules) == members
+
+
+def test_orders_that_wait_in_a_stopped_market_do_not_delay_a_new_one():
+    *waiting, new = (
+        DueCall(1, bytes(20), "fill", (number.to_bytes(32), bytes(32)), urgent=True, news=2)
+        for number in range(5_000)
+    )
+    schedule = CallSchedule(KINDS["fill"], 0, 1)
+    schedule.update(waiting, 0)
+    for call in waiting:
+        schedule.simulated(call, "earlier", 70, succeeds=False, passes=True)
+    schedule.update([*waiting, new], 600)
+    assert {new, waiting[0]} <= set(schedule.to_simulate("head", 600))
+
+
+@pytest.mark.parametrize(("age_s", "members"), [(10, 0), (30, 2), (72, 2), (80, 0)])
+def test_two_members_simulate_the_fill_of_a_trigger_again_from_the_end_of_its_delay(age_s, members):
+    call = DueCall(1, bytes(20), "fill", (bytes(32), bytes(32)), urgent=True, value_uusd=1)
+    schedules = [CallSchedule(KINDS["fill"], member, 4, 30) for member in range(4)]
+    for schedule in schedules:
+        schedule.update([call], 0)
+        schedule.simulated(call, "head", age_s - 2, succeeds=False, passes=True)
+    assert sum(len(schedule.to_simulate("head", age_s)) for schedule in schedules) == members
+
+
+@pytest.mark.parametrize("function", ["trigger", "fill"])
+def test_small_calls_that_are_not_mined_leave_room_for_a_much_larger_one(function):
+    kind = KINDS[function]
+    schedule, values = CallSchedule(kind, 0, 1), [300] * kind.concurrent + [600, 415_000]
+    *small, alike, large = calls = [
+        DueCall(1, bytes(20), function, (at,), value_uusd=usd * 10**6)
+        for at, usd in enumerate(values)
+    ]
+    schedule.update(calls, 0)
+    for due, sent in ((small, small), ([alike, large], [large])):
+        for call in due:
+            schedule.simulated(call, 1, 0, succeeds=True, passes=True)
+        assert schedule.start(0) == sent

@@ -15,6 +15,7 @@ from keeper import contracts
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
+from keeper.common.timing.background import background_tasks
 from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.network.duties import authorization
 from keeper.network.duties.authorization import Authorizations
@@ -33,6 +34,7 @@ from keeper.snapshot.seals import SealedView
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
+from tests.support.blocks import in_background
 from tests.support.consensus.memory_log import MemoryLog
 from tests.support.models.snapshots import CHAIN, SPEC, VAULT, setting
 
@@ -102,8 +104,7 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
     archive, snapshots = env(5, 60)
     chain = Chain()
     relayer = sole_relayer(archive, chain)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(relayer.run)
+    async with in_background(relayer.run):
         for snapshot in snapshots:
             relayer.on_final(snapshot)
         await trio.sleep(5)
@@ -113,7 +114,6 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
             archive.add_seal(view, (1, 2, 3), 0)
             relayer.on_seal(view)
         await trio.sleep(20)
-        nursery.cancel_scope.cancel()
     assert archive.reads == {1: 1, 2: 1, 4: 1}
     sealed = [decision for view in (1, 2, 4) for decision in decisions_of(view, 60)]
     first = archive.get(1)
@@ -253,7 +253,7 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
 
     members = [member_of_four(archive, me, sender()) for me in range(running)]
     with trio.fail_after(60):
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             for member in members:
                 nursery.start_soon(member.run)
             while left:
@@ -261,7 +261,6 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
                 for member in members:
                     member.on_final(replace(last, state=agreed))
                 await trio.sleep(1)
-            nursery.cancel_scope.cancel()
     assert submitted.total() == 500
 
 
@@ -337,13 +336,11 @@ async def test_a_header_that_was_not_mined_is_posted_again(autojump_clock):
     spec = replace(SPEC, chains=(replace(SPEC.chain(CHAIN), contracts=(("Snapshots", VAULT),)),))
     authorizations = Authorizations(spec, archive, MemoryLog(), {}, executor)
     relayer = DecisionRelayer(spec, authorizations, executor, 0, 1, Metrics(), trio.current_time)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(relayer.run)
+    async with in_background(relayer.run):
         for attempts in (1, 2, 2):
             relayer.on_seal(1)
             await trio.sleep(HEADER_RETRY_S)
             assert executor.submit.call_count == attempts
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("restarts", [False, True])

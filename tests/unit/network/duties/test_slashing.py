@@ -14,6 +14,7 @@ from keeper.network.duties.slashing import Slasher
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
 from p2p.consensus.voting import Evidence
 from p2p.types import NO_DIGEST, Kind, Vote
+from tests.support.blocks import in_background
 
 HUB = ChainId(7)
 
@@ -45,12 +46,10 @@ def test_a_seat_is_reported_again_when_another_keeper_has_it() -> None:
         sent = RecordingExecutor()
         submitter = EvidenceSubmitter(Store(":memory:"), cast(Any, sent), {HUB: cast(Any, hub)})
         slasher = Slasher(cast(Any, network), submitter)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(slasher.run)
+        async with in_background(slasher.run):
             for epoch, member, view in ((1, 3, 10), (1, 3, 11), (1, 2, 12), (2, 3, 13), (2, 3, 14)):
                 slasher.offer(pair(epoch, member, view))
                 await wait_all_tasks_blocked()
-            nursery.cancel_scope.cancel()
         assert [request.why for request in sent.requests] == [
             f"member {member} equivocated in view {view}"
             for member, view in ((3, 10), (2, 12), (3, 13))

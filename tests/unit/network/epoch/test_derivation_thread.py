@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.network.epoch.derivation_thread import MAX_ENTRIES, DerivationThread
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
@@ -49,10 +50,9 @@ async def with_derivation_thread(
     """Run `play` with a derivation thread, and return the ids of the threads that derived."""
     thread, rule = thread or DerivationThread(), Threads()
     derived, done = trio.open_memory_channel[None](9)
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         nursery.start_soon(thread.run, lambda: derived.send(None))
         await play(SnapshotApplication(setting((rule,)), tables, worker=thread), done.receive)
-        nursery.cancel_scope.cancel()
     return rule.seen
 
 
@@ -121,9 +121,8 @@ async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> No
     for number in range(MAX_ENTRIES + 2):
         assert thread.submit(bytes([number]), partial(work, number)) is None
     derived, done = trio.open_memory_channel[None](0)
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         nursery.start_soon(thread.run, lambda: derived.send(None))
         for _ in range(MAX_ENTRIES):
             await done.receive()
-        nursery.cancel_scope.cancel()
     assert order == list(range(MAX_ENTRIES + 1, 1, -1))

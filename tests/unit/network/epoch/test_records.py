@@ -21,6 +21,7 @@ from keeper.network.status.key_checks import KeyConditions
 from keeper.node.backed_up import mark_backed_up, records_in
 from keeper.snapshot.committee.rotation import NAME, Rotation
 from p2p.consensus.journal import Journal
+from tests.support.blocks import in_background
 from tests.support.conditions import alerts
 from tests.support.models.clearing import NETWORK, A, B, address
 from tests.support.signing.committee_keys import KeyedCommittee
@@ -213,14 +214,12 @@ async def test_members_wait_for_an_installed_key_although_another_is_agreed(
         await trio.sleep(30)
         return keygen.key_status().group_key
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(keygen.run)
+    async with in_background(keygen.run):
         assert await reported() == state.group_key
         keeper.install(A, keeper.key)
         assert await reported() == 0
         net.link(2, keeper.pending)
         assert await reported() == keeper.key
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_new_key_raises_an_alert_until_a_backup_has_it(keeper, tmp_path, autojump_clock):

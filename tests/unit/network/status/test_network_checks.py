@@ -43,8 +43,12 @@ def codes(entries: tuple[tuple[str, str], ...]) -> list[str]:
     return [code for code, _ in entries]
 
 
-def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+@pytest.fixture
+def page(tmp_path):
+    return DashboardFixture(tmp_path)
+
+
+def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(page) -> None:
     assert kinds(page, 0) == set()
     here = page.peers
     page.peers = [replace(peer, connected=False) for peer in here]
@@ -58,16 +62,14 @@ def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(tmp_path: Path
     assert codes(page.monitor.health().reasons) == ["no_final_view", "no_sealed_view"]
 
 
-def test_stuck_transactions_raise_an_alert_without_the_endpoints_key(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_stuck_transactions_raise_an_alert_without_the_endpoints_key(page) -> None:
     page.parts.executor.stalls = lambda: {A: "https://rpc.example/v2/0123456789abcdef0123 refuses"}
     (alert,) = alerts(page.monitor)
     assert alert.kind == "unmined"
     assert "0123456789abcdef" not in alert.cause
 
 
-def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_stolen_group_key_is_reported_until_it_is_replaced(page) -> None:
     newest = page.snapshots.newest
     assert newest is not None
     address = b"\xcc" * 20
@@ -90,8 +92,7 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
         assert ("stolen" in codes(page.monitor.health().reasons)) is is_usable
 
 
-def test_a_revoked_key_fails_readiness_while_it_can_spend_bitcoins(tmp_path, monkeypatch) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_revoked_key_fails_readiness_while_it_can_spend_bitcoins(monkeypatch, page) -> None:
     newest = page.snapshots.newest
     page.parts.network = replace(
         NETWORK, chains=tuple(replace(chain, contracts=()) for chain in NETWORK.chains)
@@ -105,8 +106,7 @@ def test_a_revoked_key_fails_readiness_while_it_can_spend_bitcoins(tmp_path, mon
         assert ("stolen" in codes(page.monitor.health().reasons)) is has_bitcoin
 
 
-def test_a_member_is_told_while_few_blocks_have_its_observation(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_member_is_told_while_few_blocks_have_its_observation(page) -> None:
     for ppm, is_low in ((None, False), (900_000, False), (250_000, True), (900_000, True)):
         page.work.session.observation_share.ppm = ppm
         assert ("observations" in kinds(page, 0)) is is_low
@@ -115,8 +115,7 @@ def test_a_member_is_told_while_few_blocks_have_its_observation(tmp_path: Path) 
     assert "observations" not in kinds(page, 0)
 
 
-def test_a_full_list_of_answers_raises_an_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_full_list_of_answers_raises_an_alert(page) -> None:
     newest = page.snapshots.newest
     for count, expected in ((16_384, {"answers_full"}), (16_383, set())):
         keys = ((facts.FactKind.TRADES, A, at.to_bytes(32), b"", b"") for at in range(count))
@@ -126,15 +125,13 @@ def test_a_full_list_of_answers_raises_an_alert(tmp_path: Path) -> None:
         assert kinds(page, 0) == expected
 
 
-def test_answers_that_wait_for_room_in_a_report_raise_an_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_answers_that_wait_for_room_in_a_report_raise_an_alert(page) -> None:
     for left_out, expected in ((3, {"answers_full"}), (0, set())):
         page.work.last_report = ChosenReport(b"", left_out)
         assert kinds(page, 0) == expected
 
 
-def test_a_difference_between_the_margin_engines_raises_an_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_difference_between_the_margin_engines_raises_an_alert(page) -> None:
     page.env.snapshot.book.columns.values[:] += 1
     assert kinds(page, 0) == set()
     assert len(dict(page.env.snapshot.margins)) > 2  # a reader asks for them
@@ -142,8 +139,7 @@ def test_a_difference_between_the_margin_engines_raises_an_alert(tmp_path: Path)
     assert not page.monitor.health().reasons
 
 
-def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(page) -> None:
     assert kinds(page, 0) == set()
     page.now += CATCH_UP_S
     state = page.work.state
@@ -154,8 +150,7 @@ def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -
     assert kinds(page, 1) == {"seal_gap"}
 
 
-def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(page) -> None:
     page.work.auction.recent, page.work.auction.missed_at = [False, True] * 5, page.now
     page.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     page.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
@@ -164,16 +159,14 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) ->
     assert causes["barred"].endswith("until 1970-01-02 00:00:00 UTC")
 
 
-def test_the_alert_on_missed_bids_ends_without_a_later_bid(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_the_alert_on_missed_bids_ends_without_a_later_bid(page) -> None:
     page.work.auction.recent = [False] * 10
     for age_s, expected in ((MISSED_BID_S - 1, {"uncertified"}), (MISSED_BID_S, set())):
         page.work.auction.missed_at = page.now - age_s
         assert {alert.kind for alert in alerts(page.monitor)} == expected
 
 
-def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_lag_behind_the_cut_is_shown_everywhere(page) -> None:
     chain, watcher = next(iter(page.parts.watchers.items()))
     watcher.behind = lag = "60 blocks (40 s) behind the agreed cut"
     (alert,) = alerts(page.monitor)
@@ -186,8 +179,7 @@ def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
     assert page.dashboard.sections(page.now)["network"]["chains"][0]["standing"] == "behind"
 
 
-def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(page) -> None:
     chain, watcher = next(iter(page.parts.watchers.items()))
     reasons, watcher.waiting = page.monitor.health().reasons, "block 7 waits"
     assert page.monitor.health().notes == (("chain_waits", f"chain {chain}: block 7 waits"),)
@@ -207,8 +199,7 @@ def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> Non
     assert halted.cause.endswith(f"; {missing[2]}; {missing[3]}")
 
 
-def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_vault_that_holds_too_little_raises_an_alert(page) -> None:
     cause = "chain 1: the vault holds 4 of 0xaa, accounts 5"
     page.work.risk.conservation.conditions = lambda: [bad("conservation", "", cause)]
     (alert,) = alerts(page.monitor)
@@ -217,8 +208,7 @@ def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("phase", ["starting", "waiting", "ceremony", "registering"])
 @pytest.mark.slow
-def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: str) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_phase_before_the_first_epoch_is_its_own_code(phase: str, page) -> None:
     page.epochs.phase, page.epochs.work, page.epochs.snapshots = phase, None, None
     page.epochs.waits = lambda: [Wait("bonds", "1 of the first 4 bonds are final")]
     health = page.monitor.health()
@@ -226,8 +216,7 @@ def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: s
     assert kinds(page, 0) == {"starting"}
 
 
-def test_a_release_that_is_older_than_the_networks_is_not_ready(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_release_that_is_older_than_the_networks_is_not_ready(page) -> None:
     page.work.state.outdated = OutdatedError(RULE_SET + 1)
     assert codes(page.monitor.health().reasons) == ["outdated"]
     page.epochs.parts = SimpleNamespace(network=replace(NETWORK, rule_set=RULE_SET + 1))
@@ -235,8 +224,7 @@ def test_a_release_that_is_older_than_the_networks_is_not_ready(tmp_path: Path) 
     assert codes(page.monitor.health().reasons) == ["outdated"]
 
 
-def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum(tmp_path):
-    page = DashboardFixture(tmp_path)
+def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum(page):
     seen = page.work.state.application.rule_sets
     seen.note(1, 0)
     health = page.monitor.health()
@@ -257,8 +245,7 @@ def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum
     assert not alerts(page.monitor)
 
 
-def test_a_member_that_must_not_vote_is_not_ready_and_says_so(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_member_that_must_not_vote_is_not_ready_and_says_so(page) -> None:
     page.work.session.last_error = "another keeper runs with the same keys"
     assert codes(page.monitor.health().reasons) == ["held_back"]
     assert kinds(page, 0) == {"held_back"}
@@ -268,9 +255,8 @@ def test_a_member_that_must_not_vote_is_not_ready_and_says_so(tmp_path: Path) ->
     ("final_age_s", "grade"), [(None, Grade.WARNING), (1, Grade.WARNING), (99, Grade.FAILURE)]
 )
 def test_a_restarted_keeper_names_its_last_seal_and_the_doctor_tells_it_from_a_halt(
-    tmp_path: Path, final_age_s: int | None, grade: Grade
+    final_age_s: int | None, grade: Grade, page
 ) -> None:
-    page = DashboardFixture(tmp_path)
     page.work.state.final_at = final_age_s and page.now - final_age_s
     page.work.state.sealed_at = None
     health = page.monitor.health()
@@ -280,8 +266,7 @@ def test_a_restarted_keeper_names_its_last_seal_and_the_doctor_tells_it_from_a_h
     assert [finding.grade for finding in check_status(status)] == [grade]
 
 
-def test_a_tripped_breaker_is_a_note_with_its_cause(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_tripped_breaker_is_a_note_with_its_cause(page) -> None:
     trip = Mock(rule=TripRule.ORACLE, scope=bytes(32))
     page.status.tripped_breakers = lambda: (trip,)
     health = page.monitor.health()
@@ -311,10 +296,7 @@ async def test_slow_endpoints_are_reported_until_they_are_clearly_faster(tmp_pat
         assert ("slow_endpoints" in kinds(page, 0)) is is_slow
 
 
-def test_a_halt_names_unreachable_members_and_advises_the_command_after_a_lost_log(
-    tmp_path: Path,
-) -> None:
-    page = DashboardFixture(tmp_path)
+def test_a_halt_names_unreachable_members_and_advises_the_command_after_a_lost_log(page) -> None:
     page.parts.p2p.peers = list
     kinds(page, 0)
     for lost_logs in ((), (0,)):

@@ -18,6 +18,7 @@ from trio.testing import MockClock
 from keeper.common.errors import StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from p2p.gater import Gate
 from p2p.port import Limits, StreamProtocol
 from p2p.transport.hardening import isolate_exceptions
@@ -92,9 +93,8 @@ class End:
 
 @pytest.fixture
 async def end(autojump_clock: MockClock) -> Any:
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         yield End(nursery)
-        nursery.cancel_scope.cancel()
 
 
 async def settled() -> None:
@@ -271,7 +271,7 @@ async def test_an_incomplete_request_times_out(autojump_clock: MockClock) -> Non
     assert faults == [], "a slow network is nobody's fault"
 
 
-async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -> None:
+async def test_followers_together_hold_few_handlers(autojump_clock: MockClock, nursery) -> None:
     limits = Limits()
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
     gate.set_roles(frozenset({id_of(1)}), frozenset())
@@ -290,16 +290,14 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
         question.said, question.peer_id = [b"\0\0\0\x01?"], ID(peer)
         await answerer.handle(StreamProtocol.SYNC, question)  # type: ignore[arg-type]
 
-    async with trio.open_nursery() as nursery:
-        for follower in range(10, 42):
-            for _ in range(limits.requests_at_once):
-                nursery.start_soon(ask, id_of(follower))
-        await settled()
-        assert len(answers) == limits.follower_requests_at_once
-        nursery.start_soon(ask, id_of(1))
-        await settled()
-        assert len(answers) == limits.follower_requests_at_once + 1, "a keeper is answered"
-        nursery.cancel_scope.cancel()
+    for follower in range(10, 42):
+        for _ in range(limits.requests_at_once):
+            nursery.start_soon(ask, id_of(follower))
+    await settled()
+    assert len(answers) == limits.follower_requests_at_once
+    nursery.start_soon(ask, id_of(1))
+    await settled()
+    assert len(answers) == limits.follower_requests_at_once + 1, "a keeper is answered"
 
 
 @pytest.mark.parametrize("crowd", [4, 24])
@@ -327,14 +325,13 @@ async def test_followers_that_take_every_place_do_not_keep_another_out(
             await trio.sleep(0.21)
 
     answerer.serve(StreamProtocol.TABLE, in_turn)
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         for follower in range(10, 10 + crowd):
             nursery.start_soon(keep_asking, follower)
             await trio.sleep(0.21 / crowd)
         for _ in range(10):
             await trio.sleep(3.07)
             await ask(9)
-        nursery.cancel_scope.cancel()
     assert served.count(id_of(9)) == 10
 
 

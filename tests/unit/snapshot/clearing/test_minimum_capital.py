@@ -33,9 +33,13 @@ def add_small(env, count):
     return accounts
 
 
+@pytest.fixture
+def env():
+    return ClearingEnv()
+
+
 @pytest.mark.parametrize(("dollars", "granted"), [(99, 0), (105, 1)])
-def test_a_credit_or_a_position_needs_the_minimum(dollars, granted):
-    env = ClearingEnv()
+def test_a_credit_or_a_position_needs_the_minimum(dollars, granted, env):
     env.deposit(ALICE, A, dollars * USD)
     env.request_credit(ALICE, USD // 10)
     env.deposit(BOB, A, (dollars + 200) * USD)
@@ -49,8 +53,7 @@ def test_a_credit_or_a_position_needs_the_minimum(dollars, granted):
 @pytest.mark.parametrize(
     ("lent", "part", "stays"), [(99, 0, 0), (100, 0, 1), (202, 500_000, 1), (198, 500_000, 0)]
 )
-def test_a_lender_keeps_the_minimum_or_gets_everything_back(lent, part, stays):
-    env = ClearingEnv()
+def test_a_lender_keeps_the_minimum_or_gets_everything_back(lent, part, stays, env):
     env.deposit(HOUSE, A, 100_000 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.deposit(ALICE, A, lent * USD)
@@ -76,8 +79,7 @@ def test_only_the_last_loss_is_collected_below_the_vaults_minimum(size, paid):
 
 
 @pytest.mark.parametrize(("extra", "omitted"), [(0, 0), (1, 1)])
-def test_many_small_accounts_are_omitted_until_they_hold_more(extra, omitted):
-    env = ClearingEnv()
+def test_many_small_accounts_are_omitted_until_they_hold_more(extra, omitted, env):
     env.deposit(ALICE, A, 50 * USD)
     small = add_small(env, MAX_SMALL + extra)
     assert set(env.snapshot.legs) == ({ALICE} if omitted else {ALICE, *small})
@@ -88,8 +90,7 @@ def test_many_small_accounts_are_omitted_until_they_hold_more(extra, omitted):
     assert env.view().legs == legs
 
 
-def test_an_omitted_account_withdraws_unless_it_has_credit():
-    env = ClearingEnv()
+def test_an_omitted_account_withdraws_unless_it_has_credit(env):
     env.deposit(BOB, A, 200 * USD)
     env.request_credit(BOB, USD)
     small = add_small(env, 5 * SMALL_SAMPLE)
@@ -101,8 +102,7 @@ def test_an_omitted_account_withdraws_unless_it_has_credit():
     assert env.balance(BOB, A) == 49 * USD
 
 
-def test_an_omitted_account_keeps_its_backoff_until_it_is_paid():
-    env = ClearingEnv()
+def test_an_omitted_account_keeps_its_backoff_until_it_is_paid(env):
     first, *others = add_small(env, 5 * SMALL_SAMPLE)
     env.request_withdraw(first, A, USD)
     (release,) = env.view().decisions
@@ -114,8 +114,7 @@ def test_an_omitted_account_keeps_its_backoff_until_it_is_paid():
     assert not backoff.decode(env.view().state.rules["release"])
 
 
-def test_omitted_accounts_leave_release_slots_to_the_others():
-    env = ClearingEnv()
+def test_omitted_accounts_leave_release_slots_to_the_others(env):
     for account in add_small(env, MAX_SMALL + SMALL_SLOTS):
         env.request_withdraw(account, A, USD)
     assert sum(len(env.view().decisions) for _ in range(8)) == SMALL_SLOTS
@@ -125,8 +124,7 @@ def test_omitted_accounts_leave_release_slots_to_the_others():
 
 
 @pytest.mark.parametrize(("loss", "debts"), [(1, (1, 500)), (-100, (0, 500))])
-def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(loss, debts):
-    env = ClearingEnv()
+def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(loss, debts, env):
     for chain, dollars in ((A, loss), (B, 500)):
         env.chains[chain].set_position(ALICE, ETH, UNIT, -(2_000 + dollars) * USD)
     pools = pool_holdings(env.network, env.parameters, env.view().book)

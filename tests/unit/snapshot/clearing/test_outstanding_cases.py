@@ -1,4 +1,4 @@
-"""Exact cases of free collateral after the decisions in flight."""
+"""Exact cases of free collateral after the decisions in flight, and with open results."""
 
 from dataclasses import replace
 
@@ -9,6 +9,7 @@ from keeper.common.units import PPM
 from keeper.margin.breaker import (
     GLOBAL_SCOPE,
 )
+from keeper.margin.engine import Engine
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
 from keeper.snapshot.clearing.outstanding import (
@@ -23,11 +24,15 @@ from tests.support.models.clearing import (
     BTC,
     E8,
     ETH,
+    HOUSE,
     UNIT,
     USD,
     WETH,
+    A,
     B,
+    ClearingEnv,
     address,
+    trader,
 )
 from tests.support.models.clearing_scene import (
     ALICE,
@@ -201,3 +206,33 @@ def test_a_position_under_a_credit_hedges_none_at_another_venue(scene):
     scene.position(ALICE, 3 * UNIT)
     scene.position(ALICE, -2 * UNIT, chain=scene.other)
     assert free(scene, 300 * USD) == (1_000 - 300 - 200) * USD
+
+
+def free_dollars(gain, chain, limit):
+    env, account = ClearingEnv(), trader(1)
+    env.deposit(HOUSE, B, 100_000 * USD)
+    env.deposit(account, A, 10_000 * USD)
+    env.chains[B].set_position(account, ETH, 5 * UNIT, (gain - 10_000) * USD)
+    env.view()
+    legs = env.snapshot.legs[account]
+    (venue,) = (leg.venue for leg in legs if leg.kind is LegKind.PERP)
+    engine, limits = Engine(env.snapshot.book.marks), {(chain, venue): limit * USD}
+    return free_collateral(engine, legs, limits) // USD
+
+
+@pytest.mark.parametrize(
+    ("gain", "chain", "limit", "counted"),
+    [(1_000, B, 600, 0), (1_000, B, 0, 900), (1_000, A, 600, 900), (-1_000, B, 600, -1_000)],
+)
+def test_a_gain_is_not_free_while_its_venue_has_a_credit(gain, chain, limit, counted):
+    without = free_dollars(0, chain, limit)
+    assert free_dollars(gain, chain, limit) - without == counted
+
+
+def test_a_gain_does_not_secure_a_credit_at_its_own_venue():
+    env, account = ClearingEnv(), trader(1)
+    env.deposit(HOUSE, B, 100_000 * USD)
+    env.deposit(account, A, 1_000 * USD)
+    env.chains[B].set_position(account, ETH, 5 * UNIT, -1_000 * USD)  # a gain of $9,000
+    env.request_credit(account, 2_000 * USD)
+    assert "Credit" not in [decision.kind for decision in env.view().decisions]

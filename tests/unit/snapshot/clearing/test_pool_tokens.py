@@ -1,4 +1,4 @@
-"""A pool that has collected losses in WETH does not treat that WETH as dollars."""
+"""A pool counts neither its WETH nor a transfer that is not final as dollars that it holds."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -9,6 +9,8 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import pool_account
 from keeper.network.status.pools import pool_statuses
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing import breakers
+from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.queries.account_basis import account_basis
@@ -16,6 +18,7 @@ from keeper.snapshot.queries.outcomes import RecentOutcomes
 from keeper.snapshot.queries.token_warnings import token_warnings
 from keeper.trader.account.rates import volatile_warning
 from tests.support.models.clearing import (
+    BTC,
     CREDIT_LIFE_S,
     ETH,
     HOUSE,
@@ -33,6 +36,7 @@ from tests.support.models.clearing import (
 
 ALICE, LENA, LEO = trader(1), trader(2), trader(3)
 ALL, COIN = 10**6, 10**18
+STAKE = 1_000_000 * USD
 
 
 def run_views(env, views=12, *, undelivered=""):
@@ -75,16 +79,19 @@ def lent_pool(coins, **options):
     return env
 
 
-def test_the_first_lender_to_leave_takes_its_share_of_each_token():
-    env = lent_pool(6 * COIN)
+@pytest.fixture
+def env():
+    return lent_pool(6 * COIN)
+
+
+def test_the_first_lender_to_leave_takes_its_share_of_each_token(env):
     env.request_pool(LENA, part=ALL)
     run_views(env, 30)
     assert env.balance(LENA, A) / USD == pytest.approx(20_000, abs=0.1)
     assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, abs=1e-4)
 
 
-def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool():
-    env = lent_pool(6 * COIN)
+def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool(env):
     for lender in (LENA, LEO):
         env.request_pool(lender, part=ALL)
     run_views(env, 40)
@@ -100,8 +107,7 @@ def test_a_little_weth_in_the_pool_causes_no_second_payment_and_no_warning():
     assert (env.balance(LENA, A) // USD, env.balance(LENA, A, WETH)) == (20_013, 0)
 
 
-def test_a_lender_is_told_its_part_of_the_pools_weth():
-    env = lent_pool(6 * COIN)
+def test_a_lender_is_told_its_part_of_the_pools_weth(env):
     (text,) = warnings(env, LEO)
     assert "$3,999.99" in text
     assert "WETH" in text
@@ -249,8 +255,7 @@ def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(pric
 
 
 @pytest.mark.parametrize("price", [1_800, 2_200])
-def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(price):
-    env = lent_pool(6 * COIN)
+def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(price, env):
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     set_price(env, price)
@@ -261,8 +266,7 @@ def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(pri
     assert held == pytest.approx((10_000, 2), rel=1e-4)
 
 
-def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens():
-    env = lent_pool(6 * COIN)
+def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens(env):
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     env.pause(600)
@@ -314,8 +318,7 @@ def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
     assert 0 <= covers_in(env.snapshot.state.rules)[B].value < USD
 
 
-def test_an_expired_share_of_weth_never_counts_as_dollars():
-    env = lent_pool(6 * COIN)
+def test_an_expired_share_of_weth_never_counts_as_dollars(env):
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     in_flight = basis(env, LENA)["free_uusd"]
@@ -355,8 +358,7 @@ def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
     assert held == pytest.approx((20_000, 4), rel=1e-4)
 
 
-def test_lenders_leave_a_pool_that_has_only_a_stale_token():
-    env = lent_pool(6 * COIN)
+def test_lenders_leave_a_pool_that_has_only_a_stale_token(env):
     env.deposit(HOUSE, A, -30_000 * USD)
     without_weth_price(env).request_pool(LENA, part=ALL)
     run_views(env, 40)
@@ -369,3 +371,72 @@ def test_no_winner_is_paid_in_a_stale_token():
     env.chains[B].add_realised(HOUSE, -35_000 * USD)
     run_views(env, 20)
     assert (env.balance(ALICE, A), env.balance(ALICE, A, WETH)) == (30_000 * USD, 0)
+
+
+def run(env, *, transfers=True):
+    """Decide some views, and return the transfers that were not delivered."""
+    held = []
+    for _ in range(12):
+        for decision in env.view().decisions:
+            if decision.kind == "Transfer" and not transfers:
+                held.append(decision)
+            elif decision.kind in ("Transfer", "Credit"):
+                env.bring(decision)
+    return held
+
+
+def lend(env, account, amount=STAKE):
+    env.deposit(account, A, amount)
+    env.request_pool(account, lend=amount)
+
+
+def funded_pool(has_traded, *rules):
+    env = ClearingEnv(rules=(*rules, TransferRule()))
+    if has_traded:
+        env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    lend(env, LENA)
+    run(env)
+    return env
+
+
+@pytest.mark.parametrize("has_traded", [False, True])
+def test_a_deposit_in_flight_buys_only_its_own_value(has_traded):
+    env = funded_pool(has_traded)
+    lend(env, LEO, STAKE * 99 // 100)
+    assert run(env, transfers=False)
+    shares = decode(env.snapshot.state.rules["transfer"]).pool_shares[B]
+    assert shares.unqueued_value(LENA, STAKE * 199 // 100) == pytest.approx(STAKE, abs=9)
+    assert LEO in shares.lenders
+
+
+@pytest.mark.parametrize("has_traded", [False, True])
+@pytest.mark.parametrize("in_flight", ["deposit", "withdrawal"])
+def test_a_leaving_lender_gets_its_share_whatever_is_in_flight(has_traded, in_flight):
+    env = funded_pool(has_traded)
+    lend(env, LEO)
+    if in_flight == "withdrawal":
+        run(env)
+        env.request_pool(LEO, part=ALL)
+    held = run(env, transfers=False)
+    env.request_pool(LENA, part=ALL // 2)
+    for transfer in held + run(env, transfers=False):
+        env.bring(transfer)
+    run(env)
+    assert env.balance(LENA, A) == pytest.approx(STAKE // 2, abs=9)
+
+
+def test_lending_a_whole_balance_trips_no_breaker():
+    env = funded_pool(True, breakers.BreakerRule())
+    lend(env, LEO)
+    run(env, transfers=False)
+    assert env.snapshot.margins[LEO].equity < -env.parameters.breakers.bad_debt_begin
+    assert not breakers.decode(env.snapshot.state.rules["breakers"]).board
+
+
+def test_lenders_wait_until_some_market_has_a_price():
+    env = ClearingEnv(rules=(TransferRule(),))
+    prices = {market: env.prices.pop(market) for market in (ETH, BTC)}
+    lend(env, LENA)
+    assert not run(env, transfers=False)
+    env.prices |= prices
+    assert run(env, transfers=False)

@@ -35,8 +35,12 @@ def with_position(env: ClearingEnv, account: bytes, size: int, limit: int) -> No
     env.increase(account, size)
 
 
-def test_collateral_on_one_chain_opens_a_position_on_the_other() -> None:
-    env = ClearingEnv()
+@pytest.fixture
+def env():
+    return ClearingEnv()
+
+
+def test_collateral_on_one_chain_opens_a_position_on_the_other(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     snapshot = env.view()
@@ -44,8 +48,7 @@ def test_collateral_on_one_chain_opens_a_position_on_the_other() -> None:
     assert {leg.chain for leg in snapshot.legs[ALICE]} == {A, B}
 
 
-def test_credit_counts_until_it_expires_also_before_it_arrives() -> None:
-    env = ClearingEnv()
+def test_credit_counts_until_it_expires_also_before_it_arrives(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     env.request_credit(ALICE, 500 * USD)
     assert kinds(env.view().decisions) == ["Credit"]
@@ -56,8 +59,7 @@ def test_credit_counts_until_it_expires_also_before_it_arrives() -> None:
     assert kinds(env.view().decisions) == ["Release"]
 
 
-def test_no_second_credit_for_the_same_request() -> None:
-    env = ClearingEnv()
+def test_no_second_credit_for_the_same_request(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     env.request_credit(ALICE, 100 * USD)
     (credit,) = env.view().decisions
@@ -68,8 +70,7 @@ def test_no_second_credit_for_the_same_request() -> None:
         env.bring(credit)
 
 
-def test_too_large_a_request_waits_for_collateral() -> None:
-    env = ClearingEnv()
+def test_too_large_a_request_waits_for_collateral(env) -> None:
     env.deposit(ALICE, A, 100 * USD)
     env.request_credit(ALICE, 500 * USD)
     assert env.view().decisions == ()
@@ -77,8 +78,7 @@ def test_too_large_a_request_waits_for_collateral() -> None:
     assert kinds(env.view().decisions) == ["Credit"]
 
 
-def test_release_leaves_what_positions_need() -> None:
-    env = ClearingEnv()
+def test_release_leaves_what_positions_need(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     env.request_withdraw(ALICE, A, 900 * USD)
@@ -91,8 +91,7 @@ def test_release_leaves_what_positions_need() -> None:
     assert env.balance(ALICE, A) == 600 * USD
 
 
-def test_a_balance_in_flight_is_not_released_twice() -> None:
-    env = ClearingEnv()
+def test_a_balance_in_flight_is_not_released_twice(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     env.request_withdraw(ALICE, A, 800 * USD)
     (first,) = env.view().decisions
@@ -116,8 +115,7 @@ def settle(env: ClearingEnv, views: int = 12) -> list[Decision]:
     return seen
 
 
-def test_loss_on_one_chain_is_paid_from_collateral_on_the_other() -> None:
-    env = ClearingEnv()
+def test_loss_on_one_chain_is_paid_from_collateral_on_the_other(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     env.view()
@@ -132,8 +130,7 @@ def test_loss_on_one_chain_is_paid_from_collateral_on_the_other() -> None:
     assert abs(after - before) <= before // 100
 
 
-def test_profit_is_paid_from_the_pools_balance() -> None:
-    env = ClearingEnv()
+def test_profit_is_paid_from_the_pools_balance(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     env.prices[ETH] = 2_100 * 10**8
@@ -147,8 +144,7 @@ def test_profit_is_paid_from_the_pools_balance() -> None:
     assert env.balance(ALICE, A) + env.balance(ALICE, B) == 1_000 * USD + profit
 
 
-def test_stable_asset_pays_first_then_the_other_at_a_discount() -> None:
-    env = ClearingEnv()
+def test_stable_asset_pays_first_then_the_other_at_a_discount(env) -> None:
     env.deposit(ALICE, A, 100 * USD)
     env.deposit(ALICE, A, 10**18, WETH)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
@@ -161,8 +157,7 @@ def test_stable_asset_pays_first_then_the_other_at_a_discount() -> None:
     assert env.balance(HOUSE, A, WETH) == paid
 
 
-def test_a_loss_beyond_the_collateral_falls_on_insurance_and_then_on_profits() -> None:
-    env = ClearingEnv()
+def test_a_loss_beyond_the_collateral_falls_on_insurance_and_then_on_profits(env) -> None:
     env.deposit(ALICE, A, 200 * USD)
     env.deposit(BOB, A, 1_000 * USD)
     env.deposit(INSURANCE, A, 30 * USD)
@@ -190,8 +185,7 @@ def test_a_loss_beyond_the_collateral_falls_on_insurance_and_then_on_profits() -
     assert env.balance(HOUSE, A) == 0
 
 
-def test_a_transfer_that_expires_is_made_again() -> None:
-    env = ClearingEnv()
+def test_a_transfer_that_expires_is_made_again(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     env.prices[ETH] = 1_900 * 10**8
@@ -208,8 +202,7 @@ def test_a_transfer_that_expires_is_made_again() -> None:
 
 
 @pytest.mark.parametrize("scope", [bytes(32), symbol(f"chain:{A}")])
-def test_a_breaker_stops_credit_or_release_until_it_ends(scope: bytes) -> None:
-    env = ClearingEnv()
+def test_a_breaker_stops_credit_or_release_until_it_ends(scope: bytes, env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     env.request_withdraw(ALICE, A, 100 * USD)
     model = env.chains[A]
@@ -229,8 +222,7 @@ def test_a_breaker_stops_credit_or_release_until_it_ends(scope: bytes) -> None:
     assert kinds(env.view().decisions) == ["Release"]
 
 
-def test_no_credit_for_an_account_that_is_leaving() -> None:
-    env = ClearingEnv()
+def test_no_credit_for_an_account_that_is_leaving(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     env.chains[A].log("Vault", "Exit(bytes32,uint64)", [ALICE], ["uint64"], 500)
     env.request_credit(ALICE, 100 * USD)
@@ -241,9 +233,8 @@ def test_no_credit_for_an_account_that_is_leaving() -> None:
 
 @pytest.mark.parametrize(("limit", "answered"), [(400, True), (600, False)])
 def test_collateral_with_a_stale_price_neither_secures_nor_blocks_a_credit(
-    limit: int, answered: bool
+    limit: int, answered: bool, env
 ) -> None:
-    env = ClearingEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     env.deposit(ALICE, B, 10**18, WETH)
     env.view()
@@ -254,9 +245,8 @@ def test_collateral_with_a_stale_price_neither_secures_nor_blocks_a_credit(
 
 @pytest.mark.parametrize(("asked", "answered"), [(4_800, True), (4_890, False)])
 def test_a_retired_feed_locks_only_the_worst_loss_of_its_positions(
-    asked: int, answered: bool
+    asked: int, answered: bool, env
 ) -> None:
-    env = ClearingEnv()
     env.deposit(ALICE, A, 5_000 * USD)
     with_position(env, ALICE, UNIT // 100, 100 * USD)  # twenty dollars, and the minimum capital
     env.view()
@@ -267,8 +257,7 @@ def test_a_retired_feed_locks_only_the_worst_loss_of_its_positions(
 
 
 @pytest.mark.parametrize(("each", "released"), [(400, 2), (600, 1)])
-def test_two_withdrawals_in_one_view_count_against_each_other(each, released):
-    env = ClearingEnv()
+def test_two_withdrawals_in_one_view_count_against_each_other(each, released, env):
     env.chains[B].set_position(ALICE, ETH, 5 * UNIT, -10_000 * USD)  # it needs $900
     for chain in (A, B):
         env.deposit(ALICE, chain, 1_000 * USD)
@@ -277,8 +266,7 @@ def test_two_withdrawals_in_one_view_count_against_each_other(each, released):
 
 
 @pytest.mark.parametrize(("pool", "counted"), [(1_000, 900), (400, 360), (0, 0)])
-def test_initial_equity_has_nine_tenths_of_the_gain_that_the_pool_can_pay(pool, counted):
-    env = ClearingEnv()
+def test_initial_equity_has_nine_tenths_of_the_gain_that_the_pool_can_pay(pool, counted, env):
     env.deposit(HOUSE, B, pool * USD)
     env.chains[B].set_position(ALICE, ETH, UNIT, -1_000 * USD)
     assert env.view().margins[ALICE].initial_equity == counted * USD

@@ -64,19 +64,28 @@ def auction(env: ClearingEnv, prices: dict[bytes, int]) -> Decision | None:
     return awards[0] if awards else None
 
 
+def awarded(env: ClearingEnv, prices: dict[bytes, int]) -> Decision:
+    award = auction(env, prices)
+    assert award is not None
+    return award
+
+
 def mine_to(env: ClearingEnv, block: int) -> None:
     while env.chains[B].now < block:
         env.chains[B].mine()
 
 
-def test_commit_to_award_takes_two_views_if_members_bid() -> None:
-    env = liquidatable_env()
+@pytest.fixture
+def env():
+    return liquidatable_env()
+
+
+def test_commit_to_award_takes_two_views_if_members_bid(env) -> None:
     first, third, second = env.addresses[:3]
     for member in env.addresses:
         env.bond(member)
     began = env.number
-    award = auction(env, {first: 10 * USD, third: 7 * USD, second: 9 * USD})
-    assert award is not None
+    award = awarded(env, {first: 10 * USD, third: 7 * USD, second: 9 * USD})
     assert env.number - began == 2
     _, account, venue, market, size, price, ranks, *_ = fields(award)
     assert (account, venue, market) == (ALICE, VENUE, ETH)
@@ -105,24 +114,19 @@ def test_every_award_of_an_incident_costs_its_price() -> None:
     assert charged == [(K[0], price, bytes(20))] * 2
 
 
-def test_one_bidder_pays_the_reserve() -> None:
-    env = liquidatable_env()
+def test_one_bidder_pays_the_reserve(env) -> None:
     task = env.competition.tasks[0]
-    award = auction(env, {K[0]: 15 * USD})
-    assert award is not None
+    award = awarded(env, {K[0]: 15 * USD})
     assert fields(award)[5] == task.reserve
 
 
-def test_a_bid_below_the_reserve_does_not_win() -> None:
-    env = liquidatable_env()
+def test_a_bid_below_the_reserve_does_not_win(env) -> None:
     assert auction(env, {K[0]: 0}) is None
     assert env.competition.awards == ()
 
 
-def test_winner_executes_and_the_task_is_over() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD, K[1]: 7 * USD})
-    assert award is not None
+def test_winner_executes_and_the_task_is_over(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD, K[1]: 7 * USD})
     mine_to(env, fields(award)[7])
     assert env.execute(award, K[0]) == 0
     with pytest.raises(Refused, match="task is done"):
@@ -133,18 +137,15 @@ def test_winner_executes_and_the_task_is_over() -> None:
     assert only(env, "Penalty") == []
 
 
-def test_one_award_per_task_while_it_is_open() -> None:
-    env = liquidatable_env()
+def test_one_award_per_task_while_it_is_open(env) -> None:
     assert auction(env, {K[0]: 10 * USD, K[1]: 7 * USD}) is not None
     for _ in range(4):
         assert auction(env, {K[2]: 12 * USD, K[1]: 12 * USD}) is None
     assert len(env.competition.awards) == 1
 
 
-def test_early_rank_is_refused_and_fallback_costs_the_winner() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD, K[1]: 7 * USD, K[2]: 6 * USD})
-    assert award is not None
+def test_early_rank_is_refused_and_fallback_costs_the_winner(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD, K[1]: 7 * USD, K[2]: 6 * USD})
     start, exclusive, _step = fields(award)[7:10]
     mine_to(env, start)
     with pytest.raises(Refused, match="not your turn"):
@@ -164,8 +165,7 @@ def test_early_rank_is_refused_and_fallback_costs_the_winner() -> None:
     assert [(record.keeper, record.count) for record in env.competition.missed] == [(K[0], 1)]
 
 
-def test_late_bid_loses_by_certificate() -> None:
-    env = liquidatable_env()
+def test_late_bid_loses_by_certificate(env) -> None:
     early = env.commit(K[0], {SUBJECT: 10 * USD})
     late = BidVector(early.view, K[1], early.bids, early.salt)
     env.freeze()
@@ -177,8 +177,7 @@ def test_late_bid_loses_by_certificate() -> None:
     assert fields(award)[6] == (K[0],)
 
 
-def test_a_round_without_bids_waits_for_slow_keepers() -> None:
-    env = liquidatable_env()
+def test_a_round_without_bids_waits_for_slow_keepers(env) -> None:
     slow = env.commit(K[0], {SUBJECT: 10 * USD}, members=0)
     for _ in range(COMMIT_VIEWS - 1):
         env.view()
@@ -190,8 +189,7 @@ def test_a_round_without_bids_waits_for_slow_keepers() -> None:
     assert len(only(env, "Award")) == 1
 
 
-def test_a_commitment_fewer_than_f_plus_1_saw_is_not_frozen() -> None:
-    env = liquidatable_env()
+def test_a_commitment_fewer_than_f_plus_1_saw_is_not_frozen(env) -> None:
     vector = env.commit(K[0], {SUBJECT: 10 * USD}, members=1)
     env.view()
     assert env.competition.revealing == ()
@@ -201,8 +199,7 @@ def test_a_commitment_fewer_than_f_plus_1_saw_is_not_frozen() -> None:
     assert only(env, "Penalty") == []
 
 
-def test_selective_non_reveal_is_fined_and_excluded() -> None:
-    env = liquidatable_env()
+def test_selective_non_reveal_is_fined_and_excluded(env) -> None:
     shown = env.commit(K[0], {SUBJECT: 7 * USD})
     env.commit(K[1], {SUBJECT: 10 * USD})
     env.freeze()
@@ -219,8 +216,7 @@ def test_selective_non_reveal_is_fined_and_excluded() -> None:
     assert fields(penalty)[2] == rules.no_reveal_penalty * rules.bond_per_unit
 
 
-def test_a_reveal_one_view_late_still_counts() -> None:
-    env = liquidatable_env()
+def test_a_reveal_one_view_late_still_counts(env) -> None:
     first = env.commit(K[0], {SUBJECT: 7 * USD})
     second = env.commit(K[1], {SUBJECT: 10 * USD})
     env.freeze()
@@ -233,8 +229,7 @@ def test_a_reveal_one_view_late_still_counts() -> None:
     assert only(env, "Penalty") == []
 
 
-def test_two_commitments_for_one_view_exclude_and_cost() -> None:
-    env = liquidatable_env()
+def test_two_commitments_for_one_view_exclude_and_cost(env) -> None:
     a = env.commit(K[0], {SUBJECT: 7 * USD}, salt=1)
     b = BidVector(a.view, K[0], a.bids, b"\2" * 32)
     env.commitments[a.view, K[0]] = {
@@ -249,9 +244,8 @@ def test_two_commitments_for_one_view_exclude_and_cost() -> None:
     assert fields(penalty)[1] == K[0]
 
 
-def test_a_penalty_is_repeated_until_it_is_relayed() -> None:
+def test_a_penalty_is_repeated_until_it_is_relayed(env) -> None:
     """Its first view may have no finality votes, which the contract requires."""
-    env = liquidatable_env()
     vector = env.commit(K[0], {SUBJECT: 7 * USD})
     other = BidVector(vector.view, K[0], vector.bids, b"\2" * 32).commitment
     env.commitments[vector.view, K[0]] = {
@@ -274,8 +268,7 @@ def test_a_penalty_is_repeated_until_it_is_relayed() -> None:
     assert later_penalties() == []
 
 
-def test_garbage_behind_a_commitment_is_fined() -> None:
-    env = liquidatable_env()
+def test_garbage_behind_a_commitment_is_fined(env) -> None:
     vector = env.commit(K[0], {SUBJECT: 7 * USD})
     body = b"garbage"
     from keeper.common.hashing import keccak
@@ -291,8 +284,7 @@ def test_garbage_behind_a_commitment_is_fined() -> None:
     assert only(env, "Award") == []
 
 
-def test_someone_elses_vector_wins_nothing() -> None:
-    env = liquidatable_env()
+def test_someone_elses_vector_wins_nothing(env) -> None:
     honest = env.commit(K[0], {SUBJECT: 7 * USD})
     env.commitments[honest.view, K[1]] = {(i, honest.commitment) for i in range(4)}
     env.freeze()
@@ -304,16 +296,14 @@ def test_someone_elses_vector_wins_nothing() -> None:
 
 
 @pytest.mark.parametrize("status", range(5))
-def test_a_bond_that_is_unbonding_does_not_compete(status: int) -> None:
-    env = liquidatable_env()
+def test_a_bond_that_is_unbonding_does_not_compete(status: int, env) -> None:
     env.bond(K[0], BOND, status)
     env.view()
     stays = status in (1, 3)  # active, or jailed by a contract of generation 1
     assert (auction(env, {K[0]: 10 * USD}) is not None) is stays
 
 
-def test_a_bond_is_not_used_twice() -> None:
-    env = liquidatable_env()
+def test_a_bond_is_not_used_twice(env) -> None:
     task = env.competition.tasks[0]
     price = 10 * USD
     for keeper in K[:3]:
@@ -333,12 +323,10 @@ def test_a_bond_is_not_used_twice() -> None:
     assert len(only(env, "Award")) == 1
 
 
-def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock() -> None:
-    env = liquidatable_env()
+def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock(env) -> None:
     (task,) = env.competition.tasks
     price, unit = task.bonus - USD, env.parameters.competition.bond_per_unit
-    award = auction(env, {K[0]: task.bonus, K[1]: price})
-    assert award is not None
+    award = awarded(env, {K[0]: task.bonus, K[1]: price})
     assert env.competition.awards[0].lock >= price * unit > task.lock
     mine_to(env, award.expiry + 1)
     env.view()
@@ -346,17 +334,14 @@ def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock() -> None:
     assert fields(penalty)[1:3] == (K[0], fields(award)[12])
 
 
-def test_shill_second_bid_pays_if_it_wins() -> None:
-    env = liquidatable_env()
+def test_shill_second_bid_pays_if_it_wins(env) -> None:
     # K[1] bids to raise K[0]'s price. That works below K[0]'s bid; above it, K[1] must execute.
-    award = auction(env, {K[0]: 12 * USD, K[1]: 11 * USD})
-    assert award is not None
+    award = awarded(env, {K[0]: 12 * USD, K[1]: 11 * USD})
     assert fields(award)[5:7] == (11 * USD, (K[0], K[1]))
     mine_to(env, fields(award)[7])
     env.execute(award, K[0])
     env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD, K[1]: 11 * USD})
-    assert award is not None
+    award = awarded(env, {K[0]: 10 * USD, K[1]: 11 * USD})
     assert fields(award)[6][0] == K[1]
     mine_to(env, award.expiry + 1)
     env.view()
@@ -366,10 +351,8 @@ def test_shill_second_bid_pays_if_it_wins() -> None:
     assert fields(penalty)[2] >= 10 * USD * unit
 
 
-def test_a_recovered_account_voids_its_award_without_a_penalty() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_a_recovered_account_voids_its_award_without_a_penalty(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     env.deposit(ALICE, A, 1_000 * USD)
     env.view()
     (void,) = only(env, "Attestation")
@@ -383,10 +366,8 @@ def test_a_recovered_account_voids_its_award_without_a_penalty() -> None:
     assert env.competition.missed == ()
 
 
-def test_recovering_and_falling_again_is_a_new_task_without_a_penalty() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_recovering_and_falling_again_is_a_new_task_without_a_penalty(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     env.prices[ETH] = 2_000 * 10**8
     env.view()
     (void,) = only(env, "Attestation")
@@ -401,10 +382,8 @@ def test_recovering_and_falling_again_is_a_new_task_without_a_penalty() -> None:
     assert task.id != fields(award)[0]
 
 
-def test_an_expired_award_is_penalized_once_and_auctioned_again() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_an_expired_award_is_penalized_once_and_auctioned_again(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     mine_to(env, award.expiry)
     env.view(mine=False)
     assert len(env.competition.awards) == 1
@@ -421,10 +400,8 @@ def test_an_expired_award_is_penalized_once_and_auctioned_again() -> None:
     assert auction(env, {K[1]: 10 * USD}) is not None
 
 
-def test_an_undelivered_penalty_is_sealed_again_until_it_is_paid() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_an_undelivered_penalty_is_sealed_again_until_it_is_paid(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     mine_to(env, award.expiry + 1)
     env.view()
     (first,) = only(env, "Penalty")
@@ -447,8 +424,7 @@ def test_an_undelivered_penalty_is_sealed_again_until_it_is_paid() -> None:
     assert only(env, "Penalty") == []
 
 
-def test_standing_bid_on_a_healthy_account_clears_in_one_view() -> None:
-    env = liquidatable_env()
+def test_standing_bid_on_a_healthy_account_clears_in_one_view(env) -> None:
     env.prices[ETH] = 1_866 * 10**8
     snapshot = env.view()
     assert snapshot.margins[ALICE].healthy
@@ -491,10 +467,8 @@ def stop_liquidations(env: ClearingEnv, until: int) -> None:
 
 
 @pytest.mark.parametrize("held_back", [True, False])
-def test_a_winner_blocked_by_a_breaker_is_not_charged(held_back: bool) -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD, K[1]: 7 * USD})
-    assert award is not None
+def test_a_winner_blocked_by_a_breaker_is_not_charged(held_back: bool, env) -> None:
+    award = awarded(env, {K[0]: 10 * USD, K[1]: 7 * USD})
     start, exclusive = fields(award)[7:9]
     if held_back:
         stop_liquidations(env, start + exclusive - 1)
@@ -505,10 +479,8 @@ def test_a_winner_blocked_by_a_breaker_is_not_charged(held_back: bool) -> None:
     assert len(only(env, "Penalty")) == (not held_back)
 
 
-def test_an_award_that_expires_behind_a_breaker_has_no_penalty() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_an_award_that_expires_behind_a_breaker_has_no_penalty(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     stop_liquidations(env, award.expiry)
     env.view()
     mine_to(env, award.expiry + 1)
@@ -518,10 +490,8 @@ def test_an_award_that_expires_behind_a_breaker_has_no_penalty() -> None:
     assert len(env.competition.tasks) == 1
 
 
-def test_a_winner_on_a_stalled_chain_is_not_charged() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_a_winner_on_a_stalled_chain_is_not_charged(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     still, other = env.chains[B], env.chains[A]
     other.elapse(2 * env.parameters.breakers.state_soft_age_s)
     env.view(mine=False)
@@ -533,14 +503,12 @@ def test_a_winner_on_a_stalled_chain_is_not_charged() -> None:
     assert only(env, "Penalty") == []
 
 
-def test_a_turn_lasts_three_blocks_however_slow_they_are() -> None:
-    env = liquidatable_env()
+def test_a_turn_lasts_three_blocks_however_slow_they_are(env) -> None:
     for chain in env.chains.values():
         chain.a_second = Fraction(1, 12)
     for _ in range(5):
         env.view()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+    award = awarded(env, {K[0]: 10 * USD})
     _, exclusive, step, *_ = fields(award)[7:]
     assert 36 <= exclusive == step < 48
 
@@ -563,8 +531,7 @@ def test_each_contract_generation_gets_its_own_award_format(
 
 
 @pytest.mark.parametrize(("halt_s", "charged"), [(20, 0), (0, 1)])
-def test_a_short_halt_of_the_chain_costs_the_winner_nothing(halt_s, charged) -> None:
-    env = liquidatable_env()
+def test_a_short_halt_of_the_chain_costs_the_winner_nothing(halt_s, charged, env) -> None:
     env.chains[B].elapse(300)  # the block rate is known
     env.view()
     assert auction(env, {K[0]: 10 * USD}) is not None

@@ -26,6 +26,7 @@ from keeper.transactions.request import Status, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.simulation.test_margin_breaker_rule import graded
+from tests.support.blocks import in_background
 from tests.support.models.clearing import BOND, NETWORK, A, B, ClearingEnv, Refused, fields
 
 CULPRIT, HEAD = b"\x07" * 20, keccak(b"a block that never was")
@@ -43,8 +44,12 @@ def penalties(env: ClearingEnv) -> list[Any]:
     return [decision for decision in produced if decision.kind == "Penalty"]
 
 
-def test_signing_a_false_head_slashes_the_full_bond_once() -> None:
-    env = ClearingEnv()
+@pytest.fixture
+def env():
+    return ClearingEnv()
+
+
+def test_signing_a_false_head_slashes_the_full_bond_once(env) -> None:
     env.bond(CULPRIT)
     confirm(env)
     (penalty,) = penalties(env)
@@ -70,8 +75,7 @@ def test_a_false_head_that_equals_the_id_of_a_paid_penalty(founded, charged) -> 
     assert penalties(env) == []
 
 
-def test_several_false_heads_are_charged_one_at_a_time() -> None:
-    env = ClearingEnv()
+def test_several_false_heads_are_charged_one_at_a_time(env) -> None:
     env.bond(CULPRIT)
     for number in range(5):
         confirm(env, keccak(b"%d" % number))
@@ -81,14 +85,12 @@ def test_several_false_heads_are_charged_one_at_a_time() -> None:
     assert penalties(env) == []  # nothing is left to take
 
 
-def test_a_signer_without_a_bond_is_not_charged() -> None:
-    env = ClearingEnv()
+def test_a_signer_without_a_bond_is_not_charged(env) -> None:
     confirm(env, who=b"\x09" * 20)
     assert penalties(env) == []
 
 
-def test_an_expired_penalty_is_sealed_again() -> None:
-    env = ClearingEnv()
+def test_an_expired_penalty_is_sealed_again(env) -> None:
     env.bond(CULPRIT)
     confirm(env)
     (first,) = penalties(env)
@@ -142,13 +144,11 @@ async def reported(
     executor: Any = RecordingExecutor(refusal)
     submitter = EvidenceSubmitter(Store(":memory:"), executor, watchers)
     watch = FalseHeadReporter(NETWORK, submitter, watchers, ME)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch.run)
+    async with in_background(watch.run):
         for observation in observations:
             watch.on_observations([observation])
             await trio.sleep(every_s)
         await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()
     produced: list[Any] = executor.intents
     return produced
 
@@ -187,8 +187,7 @@ def test_the_evidence_holds_the_one_head_that_is_false() -> None:
 @pytest.mark.parametrize(
     ("signers", "cursed", "charged"), [(4, False, 0), (1, True, 0), (1, False, 1)]
 )
-def test_a_broken_finality_costs_no_bond(signers, cursed, charged) -> None:
-    env = ClearingEnv()
+def test_a_broken_finality_costs_no_bond(signers, cursed, charged, env) -> None:
     for member in env.addresses:
         env.bond(member)
     if cursed:  # and lifted again before anyone accuses
@@ -201,8 +200,7 @@ def test_a_broken_finality_costs_no_bond(signers, cursed, charged) -> None:
 
 
 @pytest.mark.parametrize(("members", "charged"), [(1, 1), (2, 0)])
-def test_former_members_cannot_excuse_a_false_head(members, charged) -> None:
-    env = ClearingEnv()
+def test_former_members_cannot_excuse_a_false_head(members, charged, env) -> None:
     for member in env.addresses[:members]:
         env.bond(member)
         confirm(env, HEAD, member)
@@ -229,8 +227,7 @@ def test_the_previous_committee_witnesses_a_fork_for_a_time(age_s, charged) -> N
     assert len(penalties(env)) == charged
 
 
-def test_one_incident_is_charged_once() -> None:
-    env = ClearingEnv()
+def test_one_incident_is_charged_once(env) -> None:
     env.chains[B].elapse(10)
     env.bond(CULPRIT)
     confirm(env)

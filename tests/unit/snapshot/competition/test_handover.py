@@ -11,6 +11,7 @@ from tests.unit.snapshot.competition.test_award import (
     SUBJECT,
     K,
     auction,
+    awarded,
     liquidatable_env,
     mine_to,
     only,
@@ -23,8 +24,12 @@ def penalised(env: ClearingEnv) -> set[bytes]:
     return {fields(decision)[1] for decision in env.sealed if decision.kind == "Penalty"}
 
 
-def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again() -> None:
-    env = liquidatable_env()
+@pytest.fixture
+def env():
+    return liquidatable_env()
+
+
+def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again(env) -> None:
     (task,) = env.competition.tasks
     env.commit(K[0], {SUBJECT: 10 * USD})
     env.freeze()
@@ -39,10 +44,8 @@ def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again() -
     assert auction(env, {K[0]: 10 * USD}) is not None
 
 
-def test_missed_turns_stay_counted() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_missed_turns_stay_counted(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     mine_to(env, award.expiry + 1)
     env.view()
     before = env.competition.missed
@@ -52,10 +55,8 @@ def test_missed_turns_stay_counted() -> None:
     assert env.competition.missed == before
 
 
-def test_an_award_stays_valid_while_its_key_is() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_an_award_stays_valid_while_its_key_is(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     start, exclusive = fields(award)[7:9]
     env.hand_over({A: LONG, B: start + exclusive})
     env.view()
@@ -70,8 +71,7 @@ def test_an_award_stays_valid_while_its_key_is() -> None:
 def test_only_a_turn_near_the_change_is_excused(monkeypatch, later_s, is_charged):
     monkeypatch.setattr(handover, "HANDOVER_S", 5)  # the award must still be open
     env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+    award = awarded(env, {K[0]: 10 * USD})
     mine_to(env, env.chains[B].now + later_s)
     env.hand_over({})
     env.view()
@@ -81,10 +81,8 @@ def test_only_a_turn_near_the_change_is_excused(monkeypatch, later_s, is_charged
     assert bool(penalised(env)) is is_charged
 
 
-def test_a_winner_whose_key_ends_in_its_window_is_not_blamed() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_a_winner_whose_key_ends_in_its_window_is_not_blamed(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     start = fields(award)[7]
     env.hand_over({A: LONG, B: start})
     env.view()
@@ -96,10 +94,8 @@ def test_a_winner_whose_key_ends_in_its_window_is_not_blamed() -> None:
     assert task.id != fields(award)[0]
 
 
-def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_an_award_whose_key_has_ended_already_is_over_at_once(env) -> None:
+    awarded(env, {K[0]: 10 * USD})
     env.hand_over({A: LONG, B: env.chains[B].now})
     env.view()
     assert env.competition.awards == ()
@@ -108,10 +104,8 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
     assert len(env.competition.tasks) == 1
 
 
-def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next(env) -> None:
+    award = awarded(env, {K[0]: 10 * USD})
     mine_to(env, award.expiry + 1)
     env.view()
     (first,) = only(env, "Penalty")
@@ -125,10 +119,8 @@ def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
     assert second.leaf != first.leaf
 
 
-def test_a_void_in_flight_is_attested_again() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD})
-    assert award is not None
+def test_a_void_in_flight_is_attested_again(env) -> None:
+    awarded(env, {K[0]: 10 * USD})
     env.deposit(ALICE, A, 1_000 * USD)
     env.view()
     assert len(only(env, "Attestation")) == 1
@@ -141,8 +133,7 @@ def test_a_void_in_flight_is_attested_again() -> None:
     assert penalised(env) == set()
 
 
-def test_a_forged_award_excuses_the_winners_of_its_chain() -> None:
-    env = liquidatable_env()
+def test_a_forged_award_excuses_the_winners_of_its_chain(env) -> None:
     assert auction(env, {K[0]: 10 * USD}) is not None
     chain = env.chains[B]
     env.view()

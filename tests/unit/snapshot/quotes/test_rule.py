@@ -36,14 +36,18 @@ def bp(prices):
     return [None if price is None else round((price - PRICE_E8) / BP, 2) for price in prices]
 
 
+@pytest.fixture
+def model():
+    return QuoteModel()
+
+
 @pytest.mark.parametrize(("age_s", "expected"), [(1, None), (2, 1), (75, 1), (76, None)])
 def test_an_order_is_quoted_once_the_books_are_newer_and_while_it_can_be_sent(age_s, expected):
     assert bp(QuoteModel().quote(START + age_s, BUY)) == [expected]
 
 
 @pytest.mark.parametrize(("reporters", "is_quoted"), [(1, False), (2, True)])
-def test_an_order_needs_an_honest_reporter(reporters, is_quoted):
-    model = QuoteModel()
+def test_an_order_needs_an_honest_reporter(reporters, is_quoted, model):
     bodies = [model.body([BUY] * (member < reporters)) for member in range(4)]
     assert bool(model.view(START + 2, bodies)) is is_quoted
 
@@ -68,8 +72,7 @@ def test_an_order_of_the_same_second_cannot_overtake_an_earlier_one():
     ("away_bp", "is_stale", "is_quoted"),
     [(500, False, True), (501, False, False), (-501, False, False), (0, True, False)],
 )
-def test_exchanges_must_be_near_a_fresh_feed(away_bp, is_stale, is_quoted):
-    model = QuoteModel()
+def test_exchanges_must_be_near_a_fresh_feed(away_bp, is_stale, is_quoted, model):
     model.agreed = replace(model.agreed, stale=is_stale)
     assert any(model.quote(START + 2, BUY, bid_e8=PRICE_E8 + away_bp * BP)) is is_quoted
 
@@ -80,22 +83,19 @@ def test_lagging_feeds_delay_no_order_and_cost_the_pool_at_most_2_percent(away_b
     assert bp(prices) == pytest.approx([buy_bp + 1, sell_bp - 1], abs=0.1)
 
 
-def test_the_impact_counts_one_side_for_a_minute_and_is_limited():
-    model = QuoteModel()
+def test_the_impact_counts_one_side_for_a_minute_and_is_limited(model):
     assert bp(model.quote(START + 2, BUY, due_order(3, 20_000), SELL)) == [1.2, 0.1, -1]
     assert bp(model.quote(START + 61, due_order(4, 20_000, START + 59))) == [2.3]
     assert bp(model.quote(START + 62, due_order(5, 20_000, START + 60))) == [0.3]
     assert bp(model.quote(START + 63, due_order(6, -(10**8), START + 60))) == [-50]
 
 
-def test_an_order_that_its_limit_cancels_adds_no_impact():
-    model = QuoteModel()
+def test_an_order_that_its_limit_cancels_adds_no_impact(model):
     model.quote(START + 2, due_order(3, 2_000_000, limit_e8=PRICE_E8 + BP))
     assert bp(model.quote(START + 3, BUY)) == [1]
 
 
-def test_an_order_that_a_reorg_moves_counts_once():
-    model = QuoteModel()
+def test_an_order_that_a_reorg_moves_counts_once(model):
     assert bp(model.quote(START + 2, BUY)) == [1]
     assert bp(model.quote(START + 6, due_order(1, 200_000, START + 4))) == [1]
     assert bp(model.quote(START + 8, due_order(3, 200_000, START + 6))) == [3]
@@ -117,22 +117,19 @@ def test_governance_sets_the_depth_of_a_venues_market():
     assert "rows" in refused_change(thin, old)
 
 
-def test_without_exchanges_an_order_takes_a_round_that_its_owner_could_not_know():
-    model = QuoteModel()
+def test_without_exchanges_an_order_takes_a_round_that_its_owner_could_not_know(model):
     model.round = replace(model.round, price_e8=PRICE_E8 - 20 * BP, observed_at=START + 30)
     assert model.quote(START + 45, BUY, SELL, bid_e8=0) == [None, None]
     model.round = replace(model.round, observed_at=START + 31)
     assert bp(model.quote(START + 46, BUY, SELL, bid_e8=0)) == [-20, -20]
 
 
-def test_without_a_round_the_last_one_is_worsened_by_the_threshold():
-    model = QuoteModel()
+def test_without_a_round_the_last_one_is_worsened_by_the_threshold(model):
     assert model.quote(START + 69, BUY, SELL, bid_e8=0) == [None, None]
     assert bp(model.quote(START + 70, BUY, SELL, bid_e8=0)) == [15, -15]
 
 
-def test_one_member_invents_no_round():
-    model = QuoteModel()
+def test_one_member_invents_no_round(model):
     honest = model.body([BUY], 0)
     invented = replace(model.round, price_e8=E8, observed_at=START + 35)
     assert model.view(START + 40, [honest, honest, replace(honest, rounds=(invented,))]) == {}
@@ -178,8 +175,7 @@ def test_only_an_expired_order_at_a_failed_feed_is_renewed(how, bid_e8, age_s, e
     assert model.quote(START + age_s, BUY, bid_e8=bid_e8) == [expected]
 
 
-def test_a_quote_is_repeated_on_request_and_forgotten_once_it_has_expired():
-    model = QuoteModel()
+def test_a_quote_is_repeated_on_request_and_forgotten_once_it_has_expired(model):
     first = model.quote(START + 2, BUY)
     assert model.view(START + 3, [model.body(())] * 4) == {}
     assert model.quote(START + QUOTE_S, BUY, bid_e8=PRICE_E8 + 9 * BP) == first

@@ -17,6 +17,7 @@ from keeper.chain.port import BlockRef, Call, Fees, Header, IncompleteReceipts, 
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
@@ -369,12 +370,11 @@ async def test_a_repeat_finds_the_first_attempt_of_a_replaced_transaction(
     owner, ledger, autojump_clock
 ):
     ledger.mines = False
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         nursery.start_soon(owner.send, [DEPOSIT])
         await trio.sleep(5)
         ledger.base_fee = 1_000
         await trio.sleep(25)
-        nursery.cancel_scope.cancel()
     first, replacement = ledger.pool
     assert (nonce_of(replacement), unsigned_of(replacement).offer.max_fee) == (0, 2_001)
     ledger.mines = True
@@ -396,12 +396,11 @@ async def test_a_repeat_behind_a_lagging_endpoint_keeps_its_note(owner, ledger, 
 async def test_only_a_repeat_pays_a_fee_far_above_the_first_offer(owner, ledger, autojump_clock):
     ledger.mines, ledger.base_fee, reports = False, 10**9, []
     owner.report = reports.append
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         nursery.start_soon(owner.send, [DEPOSIT])
         await trio.sleep(5)
         ledger.base_fee = 500 * 10**9
         await trio.sleep(80)
-        nursery.cancel_scope.cancel()
     assert len(ledger.pool) == 1
     assert "repeat the command" in reports[-1]
     with trio.move_on_after(5):

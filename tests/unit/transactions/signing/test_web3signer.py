@@ -1,23 +1,28 @@
 """Signing through Web3Signer: the signatures, and the errors when the service does not sign."""
 
+import json
 import socket
 import ssl
 import threading
 from collections.abc import Iterator
 
 import pytest
+from coincurve import PrivateKey
 from eth_account import Account
 
+from keeper.common.crypto import ecdsa
 from keeper.common.errors import ConfigError
+from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, Wei
 from keeper.settings import config
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signing import web3signer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction
-from keeper.transactions.signing.web3signer import NotSigned, RemoteSigner, tls_of
+from keeper.transactions.signing.web3signer import CURVE_ORDER, NotSigned, RemoteSigner, tls_of
 from keeper.web.remote import Service
 from tests.support.stream_server import self_signed
+from tests.support.transport import json_response, replace_transport
 from tests.support.web3signer import Web3Signer
 
 SECRET, OTHER = b"\x07" * 32, b"\x08" * 32
@@ -25,6 +30,7 @@ ME = address_of(SECRET)
 ENVELOPE = UnsignedTransaction(
     ChainId(31501), 3, b"\x11" * 20, b"\xab", 5, 90_000, FeeOffer(Wei(1), Wei(9))
 )
+KEYS = [PrivateKey(SECRET).public_key.format(compressed=False)[1:].hex()]
 
 
 @pytest.fixture
@@ -162,3 +168,34 @@ async def test_a_host_that_the_signer_does_not_allow_is_named_with_its_option(se
     with pytest.raises(NotSigned) as refusal:
         await RemoteSigner(service.url, ME).check()
     assert "--http-host-allowlist=127.0.0.1" in refusal.value.remedy
+
+
+def signer_with(monkeypatch, *, status=200, high_s=False, first_v=27):
+    async def answer(request):
+        if request.method == "GET":
+            return json_response(KEYS)
+        raw = ecdsa.sign(SECRET, keccak(bytes.fromhex(json.loads(request.body)["data"][2:])))
+        s, odd = int.from_bytes(raw[32:64]), raw[64] % 27
+        if high_s:
+            s, odd = CURVE_ORDER - s, odd ^ 1
+        signature = raw[:32] + s.to_bytes(32) + bytes([first_v + odd])
+        return json_response(f"0x{signature.hex()}", status)
+
+    replace_transport(monkeypatch, answer)
+    return RemoteSigner("http://127.0.0.1:1", address_of(SECRET))
+
+
+@pytest.mark.parametrize("first_v", [0, 27])
+@pytest.mark.parametrize("high_s", [False, True])
+async def test_every_form_of_a_signature_gives_the_same_transaction(monkeypatch, high_s, first_v):
+    signer = signer_with(monkeypatch, high_s=high_s, first_v=first_v)
+    for nonce in range(4):
+        envelope = UnsignedTransaction(1, nonce, bytes(20), b"", 0, 21_000, FeeOffer(1, 9))
+        assert await signer.signed(envelope) == Signer(SECRET).sign(envelope)
+
+
+@pytest.mark.parametrize(("status", "remedy"), [(401, "Bearer"), (403, "Bearer"), (500, "log")])
+async def test_a_refused_authorization_has_its_own_remedy(monkeypatch, status, remedy):
+    with pytest.raises(NotSigned) as raised:
+        await signer_with(monkeypatch, status=status).check()
+    assert remedy in raised.value.remedy

@@ -11,6 +11,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.network.runners.auction import market_view
 from keeper.network.runners.auction.market_view import ExecutionCosts
+from tests.support.blocks import in_background
 
 NETWORK = SimpleNamespace(chain=lambda chain: SimpleNamespace(ledger="litecoin" * (chain == 2)))
 
@@ -20,8 +21,7 @@ async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatc
     monkeypatch.setattr(market_view, "read_bonuses", AsyncMock(return_value={}))
     costs = ExecutionCosts(NETWORK, {1: SimpleNamespace(id=1, fees=read)}, {}, (), GasEstimates())
     monkeypatch.setattr(costs, "native_price", lambda *_: 1)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(costs.run)
+    async with in_background(costs.run):
         await trio.sleep(3_600)
         assert read.call_count == 1
         assert costs.gas(None) == ()
@@ -30,7 +30,6 @@ async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatc
             assert [gas.price_wei for gas in costs.gas(None)] == [8]  # base 5, tip 2, and 1 wei
             await trio.sleep(1)
         assert read.call_count <= 13
-        nursery.cancel_scope.cancel()
 
 
 async def test_unread_fees_are_pending_work_unless_the_chain_has_none(autojump_clock, monkeypatch):

@@ -32,6 +32,7 @@ from policies import api
 from policies.filling import Filling
 from policies.records.format import UncertifiedBid
 from policies.sandbox.process import PolicySpec
+from tests.support.blocks import in_background
 from tests.support.models.clearing import BOND, NETWORK, USD, A, B
 from tests.support.models.orders import KEEPERS, OrderEnv, payee
 
@@ -118,10 +119,8 @@ class Node:
 @asynccontextmanager
 async def running(mode=Mode.LIVE):
     node = Node(mode)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(node.filler.run)
+    async with in_background(node.filler.run):
         yield node
-        nursery.cancel_scope.cancel()
 
 
 async def test_the_filler_bids_its_profit_and_delivers_only_after_the_award():
@@ -360,8 +359,7 @@ async def test_an_order_gets_a_bid_only_once_the_account_has_gas(tmp_path, autoj
     node = Node()
     node.wei = 0
     runner, _, frames, _ = auction_of(node, tmp_path, Mode.LIVE)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         runner.on_final(node.env.snapshot)
         node.env.open()
         for node.wei in (0, 10**18):
@@ -370,7 +368,6 @@ async def test_an_order_gets_a_bid_only_once_the_account_has_gas(tmp_path, autoj
                 runner.on_final(node.env.view())
                 await trio.sleep(2)
             assert bool(runner.bidder.vectors or frames) == bool(node.wei)
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(
@@ -383,10 +380,8 @@ async def test_a_keeper_bids_only_for_liquidations_that_it_can_send(tmp_path, mo
     runner, _, frames, _ = auction_of(node, tmp_path, mode)
     runner.costs.gas = lambda *_, **__: (api.Gas(B, 10**9, 2_000 * 10**8),)
     runner.on_final(node.env.snapshot)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()
     task = SimpleNamespace(bonus=USD, value=100 * USD, target=SimpleNamespace(chain=B))
     runner._collecting_round, runner._tasks = 9, {bytes([at]) * 32: task for at in (1, 2, 3)}
     runner._shown_tasks = runner._tasks
@@ -399,8 +394,7 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     node = Node()
     runner, parts, frames, published = auction_of(node, tmp_path, liquidation_mode)
     env, me = node.env, parts.keys.address
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         runner.on_final(env.snapshot)
         order = env.open()
         runner.on_final(env.view())
@@ -413,7 +407,6 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
         env.reveal(decode_reveal(frames[1][1:]))
         runner.on_final(env.view())
         await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()
     (row,) = runner.status()["order_auctions"]
     assert (row["order"], row["winner"]) == ("0x" + order.hex(), "0x" + me.hex())
     assert (len(node.sent), len(frames), runner.uncertified) == (2, 2, 0)

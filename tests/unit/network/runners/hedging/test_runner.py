@@ -45,6 +45,7 @@ from policies.api import (
 )
 from policies.data.initial_state import ETH
 from policies.hedging import Hedging, HedgingConfig, task_of
+from tests.support.blocks import in_background
 from tests.support.policies.scripted_policy import ScriptedPolicy, complete_round
 
 NOW, USD, UNIT = 1_700_000_000, 10**6, 10**8
@@ -229,8 +230,7 @@ def orders(executor: Executor) -> list[ChainId]:
 
 async def test_an_order_is_placed_once_until_a_cut_shows_it(autojump_clock: object) -> None:
     runner, chains, executor, policy = hedger()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         for number in range(5):
             runner.on_final(snapshot(number))
             await trio.sleep(5)
@@ -248,17 +248,14 @@ async def test_an_order_is_placed_once_until_a_cut_shows_it(autojump_clock: obje
         runner.on_final(snapshot(7, cut=9))  # the cut has the fill, but the position is unchanged
         await trio.sleep(5)
         assert len(orders(executor)) == 2
-        nursery.cancel_scope.cancel()
 
 
 async def test_no_order_is_placed_on_an_unreadable_chain(autojump_clock: object) -> None:
     runner, chains, executor, policy = hedger()
     chains[SECOND].silent = True
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         runner.on_final(snapshot())
         await trio.sleep(5)
-        nursery.cancel_scope.cancel()
     assert {row.chain for row in policy.views[0].venues} == {FIRST}
     assert orders(executor) == [FIRST]
 
@@ -268,8 +265,7 @@ async def test_nothing_is_done_while_an_order_from_before_a_restart_waits(
 ) -> None:
     runner, chains, executor, policy = hedger()
     chains[FIRST].waiting = 1
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         runner.on_final(snapshot())
         await trio.sleep(5)
         assert (policy.views, executor.sent) == ([], [])
@@ -277,7 +273,6 @@ async def test_nothing_is_done_while_an_order_from_before_a_restart_waits(
         chains[FIRST].waiting = 0
         runner.on_final(snapshot(2))
         await trio.sleep(5)
-        nursery.cancel_scope.cancel()
     assert len(orders(executor)) == 1
 
 
@@ -285,12 +280,10 @@ async def test_credit_is_renewed_before_it_expires(autojump_clock: object) -> No
     runner, chains, executor, _ = hedger(credit=20_000 * USD)
     chains[FIRST].limit, chains[SECOND].limit = 20_000 * USD, 20_000 * USD
     chains[SECOND].until = NOW + 60
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runner.run)
+    async with in_background(runner.run):
         for number in range(3):
             runner.on_final(snapshot(number))
             await trio.sleep(5)
-        nursery.cancel_scope.cancel()
     request = encode_call("Perps", "request_credit", 0, 20_000 * USD)
     renewals = [(x.chain, x.data) for x in executor.sent if x.data[:4] == request[:4]]
     assert renewals == [(SECOND, request)]

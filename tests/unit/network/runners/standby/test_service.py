@@ -250,6 +250,11 @@ class Rig:
         self.sent.append((order, given))
 
 
+@pytest.fixture
+async def rig():
+    return Rig(policy=True)
+
+
 async def test_a_keeper_fills_its_duty_once_without_a_policy_or_a_committee(autojump_clock):
     rig = Rig()
     order = rig.duty(rig.me)
@@ -283,8 +288,7 @@ async def test_the_dashboard_the_gauges_and_the_command_show_the_same_inventory(
     assert "$30,000.00 available, $10,000.00 required" in str(list(rows({"standby": status})))
 
 
-async def test_a_request_ends_a_long_pause_from_before_the_duty(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_request_ends_a_long_pause_from_before_the_duty(autojump_clock, rig):
     order = rig.env.lock()
     rig.env.view()
     rig.price, rig.refusal = CRASH, "standby: insolvent"
@@ -452,8 +456,9 @@ async def test_a_keeper_steps_in_for_another_or_as_a_member_requests(
     assert bool(rig.reads) == bool(policy or seat)
 
 
-async def test_a_lock_from_after_the_committee_stopped_is_filled_only_once_it_runs(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_lock_from_after_the_committee_stopped_is_filled_only_once_it_runs(
+    autojump_clock, rig
+):
     earlier = rig.env.lock(borrower=b"e" * 20)
     rig.env.view()
     for model in rig.env.chains.values():
@@ -469,8 +474,7 @@ async def test_a_lock_from_after_the_committee_stopped_is_filled_only_once_it_ru
     assert [one for one, _ in rig.sent] == [earlier, later]
 
 
-async def test_a_lock_in_a_contradicted_index_is_filled_only_on_duty(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_lock_in_a_contradicted_index_is_filled_only_on_duty(autojump_clock, rig):
     own = rig.duty(rig.me, borrower=b"o" * 20)
     rig.duty(rig.other)
     rig.watchers[A].is_contradicted = True
@@ -552,8 +556,9 @@ async def test_shares_are_collected_soon_even_if_the_first_checks_fail(autojump_
         assert not rig.unpaid
 
 
-async def test_a_payout_is_expected_from_the_send_until_the_chain_closes_the_lock(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_payout_is_expected_from_the_send_until_the_chain_closes_the_lock(
+    autojump_clock, rig
+):
     order, payouts = rig.duty(rig.other), rig.service.payouts
 
     async def stay_pending(request, wait_for_finality):
@@ -611,8 +616,7 @@ def duty_bidder(rig, bidder=None, native_price=3_000 * E8):
     return round_, bidder, policy
 
 
-async def test_open_bids_and_duties_together_never_exceed_the_inventory(autojump_clock):
-    rig = Rig(policy=True)
+async def test_open_bids_and_duties_together_never_exceed_the_inventory(autojump_clock, rig):
     rig.duty(rig.me)
     for _ in range(4):
         rig.env.lock()
@@ -748,8 +752,7 @@ async def test_a_keeper_renews_what_its_inventory_covers_although_a_view_lists_f
     assert len(bidder.subjects()) == 2
 
 
-async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojump_clock):
-    rig = Rig(policy=True)
+async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojump_clock, rig):
     rig.env.bond(rig.me, rig.env.wei(2 * BUDGET))
     rig.env.lock(budget=3 * BUDGET, minimum=BUDGET, premium=50 * USD)
     small, (round_, _, _) = rig.env.lock(), duty_bidder(rig)
@@ -764,9 +767,8 @@ async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojum
     ("latency_s", "attempts"), [(0.1, MAX_OFFERS), (2, 1)], ids=["lost", "cap"]
 )
 async def test_orders_that_the_keeper_does_not_get_leave_the_inventory_to_others(
-    autojump_clock, latency_s, attempts, pause_s
+    autojump_clock, latency_s, attempts, pause_s, rig
 ):
-    rig = Rig(policy=True)
     rig.inventory, rig.latency_s = BUDGET, latency_s
     for _ in range(2):
         rig.env.lock(premium=50 * USD)
@@ -794,8 +796,7 @@ async def test_routing_sees_a_bid_that_may_still_win(autojump_clock):
 
 
 @pytest.mark.parametrize(("latency_s", "left", "bids"), [(1, BUDGET, 1), (1, 0, 0), (60, 0, 0)])
-async def test_a_bid_needs_a_recent_balance(autojump_clock, latency_s, left, bids):
-    rig = Rig(policy=True)
+async def test_a_bid_needs_a_recent_balance(autojump_clock, latency_s, left, bids, rig):
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         rig.env.lock()
@@ -816,8 +817,7 @@ async def test_a_fills_fee_comes_from_the_senders_receipt(autojump_clock):
     assert rig.report.status()["fees_uusd"] == 3 * USD
 
 
-async def test_a_keeper_without_gas_for_a_crash_bids_for_no_duty(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_keeper_without_gas_for_a_crash_bids_for_no_duty(autojump_clock, rig):
     rig.env.lock()
     rig.env.view()
     rig.wei, (round_, _, _) = 10**9, duty_bidder(rig)
@@ -848,8 +848,9 @@ async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_cra
 
 
 @pytest.mark.parametrize("spare_fills", [0, 1])
-async def test_fills_for_others_leave_a_dutys_gas_and_are_as_urgent(autojump_clock, spare_fills):
-    rig = Rig(policy=True)
+async def test_fills_for_others_leave_a_dutys_gas_and_are_as_urgent(
+    autojump_clock, spare_fills, rig
+):
     rig.duty(rig.me, borrower=b"o" * 20)
     others = [rig.env.lock(borrower=name * 20) for name in (b"a", b"b")]
     rig.env.view()
@@ -884,8 +885,7 @@ async def test_a_members_requests_leave_its_dutys_gas_at_the_current_fee(
     assert rig.sent == [(other, 0)] * spare_fills
 
 
-async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock):
-    rig = Rig(policy=True)
+async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock, rig):
     rig.duty(rig.me)
     rig.duty(rig.me)
     rig.env.lock()
@@ -923,8 +923,9 @@ async def test_a_duty_is_filled_in_a_fee_spike_while_that_costs_less_than_a_miss
 
 
 @pytest.mark.parametrize("duties", [2, MAX_IN_FLIGHT])
-async def test_the_gas_of_a_ready_keeper_lets_all_fills_be_pending_at_once(autojump_clock, duties):
-    rig = Rig(policy=True)
+async def test_the_gas_of_a_ready_keeper_lets_all_fills_be_pending_at_once(
+    autojump_clock, duties, rig
+):
     async with rig.running():
         need = rig.service.chains[B].inventory.gas(duties)
     spendable, market = need.crash_wei, Fees(crash_fee(B, need.price) // 2 - 1, 0)
@@ -936,9 +937,8 @@ async def test_the_gas_of_a_ready_keeper_lets_all_fills_be_pending_at_once(autoj
 
 @pytest.mark.parametrize(("premium", "calls"), [(0, 1), (2 * USD, MAX_OFFERS)])
 async def test_a_duty_that_stays_in_auction_is_offered_again_only_in_the_next_period(
-    autojump_clock, premium, calls
+    autojump_clock, premium, calls, rig
 ):
-    rig = Rig(policy=True)
     rig.env.lock(premium=premium)
     rig.env.view()
     round_, _, policy = duty_bidder(rig)
@@ -951,8 +951,7 @@ async def test_a_duty_that_stays_in_auction_is_offered_again_only_in_the_next_pe
         assert len(policy.views) == calls + 1
 
 
-async def test_the_first_inventory_is_approved_before_any_order_exists(autojump_clock):
-    rig = Rig(policy=True)
+async def test_the_first_inventory_is_approved_before_any_order_exists(autojump_clock, rig):
     rig.inventory = 0
     async with rig.running():
         rig.inventory = BUDGET
@@ -960,8 +959,7 @@ async def test_the_first_inventory_is_approved_before_any_order_exists(autojump_
         assert rig.report.status()["inventory"][0]["available_uusd"] == BUDGET
 
 
-async def test_a_fill_for_another_order_leaves_the_inventory_of_an_open_bid(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_fill_for_another_order_leaves_the_inventory_of_an_open_bid(autojump_clock, rig):
     rig.inventory, (round_, bidder, _) = BUDGET, duty_bidder(rig)
     rig.env.lock(borrower=b"b" * 20)
     other = rig.env.lock(premium=0)
@@ -974,8 +972,7 @@ async def test_a_fill_for_another_order_leaves_the_inventory_of_an_open_bid(auto
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_a_bid_leaves_the_inventory_of_an_unmined_fill(autojump_clock, restarts):
-    rig = Rig(policy=True)
+async def test_a_bid_leaves_the_inventory_of_an_unmined_fill(autojump_clock, restarts, rig):
     rig.inventory, (round_, _, _) = BUDGET, duty_bidder(rig)
     rig.env.lock(borrower=b"b" * 20)
     other = rig.env.lock(premium=0)
@@ -993,8 +990,7 @@ async def test_a_bid_leaves_the_inventory_of_an_unmined_fill(autojump_clock, res
     assert len(rig.open) == 1
 
 
-async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(autojump_clock, rig):
     for _ in range(5):
         rig.env.lock()
     rig.env.view()
@@ -1014,9 +1010,8 @@ async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(auto
 
 @pytest.mark.parametrize(("fee_ppm", "fills"), [(0, 0), (999, 0), (3_000, 1)])
 async def test_before_its_duty_begins_a_keeper_fills_only_at_a_profit(
-    autojump_clock, fee_ppm, fills
+    autojump_clock, fee_ppm, fills, rig
 ):
-    rig = Rig(policy=True)
     rig.inventory, order = BUDGET, rig.env.lock(fee_ppm=fee_ppm)
     rig.env.view()
     rig.env.bid([order], {rig.me: 0})
@@ -1028,8 +1023,7 @@ async def test_before_its_duty_begins_a_keeper_fills_only_at_a_profit(
     assert len(rig.sent) == fills
 
 
-async def test_a_network_without_a_market_for_the_native_token_gets_bids(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_network_without_a_market_for_the_native_token_gets_bids(autojump_clock, rig):
     rig.env.lock()
     rig.env.view()
     round_, _, _ = duty_bidder(rig, native_price=0)
@@ -1046,9 +1040,8 @@ async def test_a_network_without_a_market_for_the_native_token_gets_bids(autojum
     ],
 )
 async def test_a_keeper_says_why_it_does_not_bid_until_the_order_has_a_keeper(
-    autojump_clock, terms, reason
+    autojump_clock, terms, reason, rig
 ):
-    rig = Rig(policy=True)
     order = rig.env.lock(**terms)
     rig.env.view()
     round_, _, _ = duty_bidder(rig)
@@ -1077,8 +1070,7 @@ def test_the_route_lists_all_orders_of_a_dutys_account_and_each_keepers_free_bon
     assert me["lock_uusd"] == 5 * BUDGET - rig.env.standby.roster.guarded[rig.me]
 
 
-async def test_a_bid_that_no_round_has_taken_ends_its_reservation(autojump_clock):
-    rig = Rig(policy=True)
+async def test_a_bid_that_no_round_has_taken_ends_its_reservation(autojump_clock, rig):
     order = rig.env.lock()
     rig.env.view()
     costs, bidder = Mock(native_price=lambda *_: 3_000 * E8), Mock(subjects=set)

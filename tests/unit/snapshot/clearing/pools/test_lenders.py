@@ -50,8 +50,12 @@ def total_balance(env: ClearingEnv, account: bytes) -> int:
     return env.balance(account, A) + env.balance(account, B)
 
 
-def test_a_lender_gets_back_what_it_lent_to_the_unit() -> None:
-    env = ClearingEnv()
+@pytest.fixture
+def env():
+    return ClearingEnv()
+
+
+def test_a_lender_gets_back_what_it_lent_to_the_unit(env) -> None:
     env.deposit(HOUSE, A, 3_000 * USD + 7)
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=700 * USD)
@@ -64,8 +68,7 @@ def test_a_lender_gets_back_what_it_lent_to_the_unit() -> None:
     assert lenders(env) == set()
 
 
-def test_lenders_share_the_gains_and_losses_of_the_pool() -> None:
-    env = ClearingEnv()
+def test_lenders_share_the_gains_and_losses_of_the_pool(env) -> None:
     env.deposit(LENA, A, 3_000 * USD)
     env.deposit(LEO, A, 1_000 * USD)
     env.request_pool(LENA, lend=3_000 * USD)
@@ -88,8 +91,7 @@ def test_lenders_share_the_gains_and_losses_of_the_pool() -> None:
     )
 
 
-def test_a_request_waits_until_every_cut_has_passed_its_time() -> None:
-    env = ClearingEnv()
+def test_a_request_waits_until_every_cut_has_passed_its_time(env) -> None:
     env.deposit(LENA, A, 1_000 * USD)
     run_views(env)
     env.request_pool(LENA, lend=1_000 * USD)
@@ -102,8 +104,7 @@ def test_a_request_waits_until_every_cut_has_passed_its_time() -> None:
     assert total_balance(env, LENA) == 0
 
 
-def test_an_account_cannot_lend_more_than_its_free_funds() -> None:
-    env = ClearingEnv()
+def test_an_account_cannot_lend_more_than_its_free_funds(env) -> None:
     env.deposit(INSURANCE, A, 5_000 * USD)
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=1_000 * USD)
@@ -118,8 +119,7 @@ def test_an_account_cannot_lend_more_than_its_free_funds() -> None:
     assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
-def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
-    env = ClearingEnv()
+def test_the_same_funds_cannot_be_lent_to_two_pools(env) -> None:
     env.deposit(INSURANCE, A, 5_000 * USD)
     env.deposit(LENA, A, 1_000 * USD)
     for chain in (A, B):
@@ -130,8 +130,7 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
-def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
-    env = ClearingEnv()
+def test_a_withdrawal_waits_for_capital_that_open_positions_need(env) -> None:
     env.bond_members()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
@@ -148,8 +147,7 @@ def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
     assert total_balance(env, LENA) >= 4_000 * USD - 2
 
 
-def test_requests_wait_while_a_price_is_stale() -> None:
-    env = ClearingEnv()
+def test_requests_wait_while_a_price_is_stale(env) -> None:
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     run_views(env)
@@ -165,8 +163,9 @@ def test_requests_wait_while_a_price_is_stale() -> None:
 
 
 @pytest.mark.parametrize(("ether", "least"), [(1, 3_990), (500, 3_199)])
-def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(ether: int, least: int) -> None:
-    env = ClearingEnv()
+def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
+    ether: int, least: int, env
+) -> None:
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     env.deposit(HOUSE, A, ether * 10**15, WETH)  # thousandths: losers pay with what they have
@@ -178,8 +177,7 @@ def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(ether: int, leas
     assert total_balance(env, LENA) > least * USD, "her share of the priced assets"
 
 
-def test_lenders_get_no_share_of_the_pools_initial_funds() -> None:
-    env = ClearingEnv()
+def test_lenders_get_no_share_of_the_pools_initial_funds(env) -> None:
     env.deposit(HOUSE, B, 9_000 * USD)
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=1_000 * USD)
@@ -190,8 +188,7 @@ def test_lenders_get_no_share_of_the_pools_initial_funds() -> None:
     assert abs(total_balance(env, LENA) - 1_500 * USD) < 9
 
 
-def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
-    env = ClearingEnv()
+def test_lenders_bear_an_uninsured_loss_before_winning_traders(env) -> None:
     bob = trader(4)
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
@@ -212,8 +209,7 @@ def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
     assert total_balance(env, HOUSE) == 3_000 * USD
 
 
-def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
-    env = ClearingEnv()
+def test_a_withdrawal_waits_until_insurance_has_paid(env) -> None:
     env.deposit(INSURANCE, A, 5_000 * USD)
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
@@ -230,8 +226,7 @@ def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
     assert total_balance(env, LENA) >= 7_000 * USD - 2
 
 
-def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share():
-    env = ClearingEnv()
+def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share(env):
     env.deposit(INSURANCE, A, 5_000 * USD)
     for account in (LENA, LEO):
         env.deposit(account, A, 4_000 * USD)
@@ -257,8 +252,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share():
     assert total_balance(env, LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
 
 
-def test_a_loan_request_is_served_only_once() -> None:
-    env = ClearingEnv()
+def test_a_loan_request_is_served_only_once(env) -> None:
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=300 * USD)
     run_views(env, 60)
@@ -267,8 +261,7 @@ def test_a_loan_request_is_served_only_once() -> None:
         env.bring(next(decision for decision in env.sealed if decision.kind == "Transfer"))
 
 
-def test_a_new_lender_gains_nothing_when_a_small_bad_debt_is_paid_after_all() -> None:
-    env = ClearingEnv()
+def test_a_new_lender_gains_nothing_when_a_small_bad_debt_is_paid_after_all(env) -> None:
     for account in (LENA, LEO):
         env.deposit(account, A, 100_000 * USD)
     env.request_pool(LENA, lend=100_000 * USD)

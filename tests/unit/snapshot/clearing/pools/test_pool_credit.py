@@ -57,8 +57,12 @@ def with_position(env: ClearingEnv, size: int) -> None:
     env.increase(ALICE, size)
 
 
-def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
-    env = bonded()
+@pytest.fixture
+def env():
+    return bonded()
+
+
+def test_a_pool_credit_is_its_value_less_a_reserve(env) -> None:
     env.deposit(HOUSE, A, 4_000 * USD)
     env.deposit(HOUSE, B, 1_000 * USD)
     assert lend(env) == 1
@@ -66,8 +70,7 @@ def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
     assert lend(env) == 0, "it lives for an hour"
 
 
-def test_traders_gains_reduce_the_pool_credit() -> None:
-    env = bonded()
+def test_traders_gains_reduce_the_pool_credit(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     with_position(env, 2 * UNIT)
     lend(env)
@@ -79,8 +82,7 @@ def test_traders_gains_reduce_the_pool_credit() -> None:
     assert limit(env) == 0, "it owes more than it has"
 
 
-def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
-    env = bonded()
+def test_a_bad_debt_does_not_count_toward_the_pool_credit(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     with_position(env, 10 * UNIT)
     env.prices[ETH] = 1_700 * 10**8  # 3,000 lost on collateral of 2,000
@@ -88,9 +90,8 @@ def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
     assert 2_900 * USD * 9 // 10 <= limit(env) <= less_reserve(3_000 * USD)
 
 
-def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
+def test_a_stale_price_withholds_only_the_exposure_to_its_market(env) -> None:
     """A feed that is retired must not end growth in all other markets."""
-    env = bonded()
     env.deposit(HOUSE, B, 10_000 * USD)
     with_position(env, UNIT // 2)
     lend(env)
@@ -99,8 +100,7 @@ def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
     assert abs(limit(env) - less_reserve(7_000 * USD)) < 9
 
 
-def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
-    env = bonded()
+def test_a_credit_that_a_newer_one_overtook_is_not_waited_for(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     late = [decision for _ in range(4) for decision in env.view().decisions]
     env.deposit(HOUSE, B, 1_000 * USD)
@@ -110,8 +110,7 @@ def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
     assert env.snapshot.state.outstanding == ()
 
 
-def test_a_pool_credit_is_renewed_at_half_time() -> None:
-    env = bonded()
+def test_a_pool_credit_is_renewed_at_half_time(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     for chain in (A, B):
@@ -128,8 +127,7 @@ def test_generation_1_venues_get_no_pool_credit() -> None:
     assert lend(env) == 0
 
 
-def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() -> None:
-    env = bonded()
+def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     (credit,) = [decision for _ in range(4) for decision in env.view().decisions]
     decoded = replace(credit, fields=(bytes(bytearray(HOUSE)), *credit.fields[1:]))
@@ -139,8 +137,7 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
 
 
 @pytest.mark.parametrize(("slots", "limits"), [(1, [0]), (0, [])])
-def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limits) -> None:
-    env = bonded()
+def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limits, env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
@@ -150,8 +147,7 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limit
     assert [decision.fields[1] for _ in range(4) for decision in env.view().decisions] == limits
 
 
-def test_a_credit_that_expired_while_the_network_was_down_is_renewed() -> None:
-    env = bonded()
+def test_a_credit_that_expired_while_the_network_was_down_is_renewed(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     for chain in (A, B):
