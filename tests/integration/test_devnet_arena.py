@@ -5,7 +5,6 @@ import os
 import re
 import signal
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import trio
@@ -16,19 +15,13 @@ from keeper.devnet.results import EXECUTED_TOPIC, logged_failures, read_events
 from keeper.devnet.scenarios.liquidation import until
 from keeper.settings import network
 from tests.support.manual import commands_of, found_in
+from tests.support.resource_usage import family
 from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 
 SUSPENDED_S = 35
 """Longer than the time for which a sender waits for a receipt."""
-
-
-def family(pid):
-    """Return a process and its descendants."""
-    lists = Path(f"/proc/{pid}/task").glob("*/children")
-    children = [int(child) for path in lists for child in path.read_text().split()]
-    return [pid, *(member for child in children for member in family(child))]
 
 
 def signal_all(pids, number):

@@ -26,10 +26,10 @@ from tests.integration.test_venue_morpho import PRE_LIQUIDATION
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.guard.order_setup import keeper, send_as
 from tests.support.guard.order_terms import raw
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.morpho_lists import morpho_lists
+from tests.support.protocols.stand_in_tokens import compiled
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 SECTION = section_of("morpho_blue@base")

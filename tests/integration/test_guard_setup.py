@@ -27,13 +27,12 @@ from tests.support.browser import chromium
 from tests.support.browser_wallet import BrowserWallet, page_request, signer
 from tests.support.guard.order_setup import keeper, printed_json, send_as, with_page
 from tests.support.guard.orders import delegate_to_metamask, deploy_stata
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.aave_vault import save
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.morpho_lists import morpho_lists
 from tests.support.protocols.safe import deploy_safe
-from tests.support.protocols.stand_in_tokens import VAULT_V2
+from tests.support.protocols.stand_in_tokens import VAULT_V2, compiled
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER, PROTECT = 1, calls.contract_address()

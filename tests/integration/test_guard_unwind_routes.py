@@ -29,9 +29,8 @@ from tests.support.guard.chains import (
     until,
 )
 from tests.support.guard.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import ETHER, USD, lending
-from tests.support.protocols.stand_in_tokens import SHARE
+from tests.support.protocols.stand_in_tokens import SHARE, compiled
 from tests.support.transport import params_of, path_of, replace_transport
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -16,8 +16,9 @@ from keeper.venues.aave_v3 import calls
 from keeper.venues.lending.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
 from tests.support.liquidator.venue_runner import CHAIN, keeper_at
-from tests.support.protocols.aave_borrowers import Crowd, action, compiled
+from tests.support.protocols.aave_borrowers import Crowd, action
 from tests.support.protocols.lending import E8, ETHER, USD, open_emode
+from tests.support.protocols.stand_in_tokens import compiled
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 DERIVED = """

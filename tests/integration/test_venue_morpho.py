@@ -9,9 +9,9 @@ from keeper.transactions.request import Mode
 from keeper.venues.morpho_blue.venue import ASSUMED_GAS
 from policies.records.format import ReceiptEntry
 from tests.support.liquidator.venue_runner import CHAIN, keeper_at
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.stand_in_tokens import compiled
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 BROKEN_ORACLES = {

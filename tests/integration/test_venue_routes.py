@@ -5,9 +5,8 @@ import pytest
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from tests.support.liquidator.venue_runner import keeper_at
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import E8, ETHER, USD
-from tests.support.protocols.stand_in_tokens import SHARE
+from tests.support.protocols.stand_in_tokens import SHARE, compiled
 from tests.support.transport import json_response, params_of, path_of, replace_transport
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -48,6 +48,13 @@ def private_mb(pid: int) -> float:
     return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
+def family(pid: int) -> list[int]:
+    """Return a process and its descendants."""
+    lists = Path(f"/proc/{pid}/task").glob("*/children")
+    children = [int(child) for path in lists for child in path.read_text().split()]
+    return [pid, *(member for child in children for member in family(child))]
+
+
 def cpu_s(pid: int) -> float:
     """Return the CPU time of a process and its children, the ended ones included."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import vyper
 from coincurve import PrivateKey
 
 from keeper.bridges.port import BridgeCall
@@ -50,6 +49,7 @@ from tests.support.guard.orders import deploy_protect, deploy_stata, deploy_usdc
 from tests.support.protocols.aave_vault import save
 from tests.support.protocols.lending import CACHE, E8, ETHER, PRICE, USD, fetched
 from tests.support.protocols.morpho import deploy_morpho
+from tests.support.protocols.stand_in_tokens import compiled
 from tests.support.revm_chain import Swift, revm
 from tests.support.saved_chains import SavedChain
 
@@ -166,9 +166,7 @@ class Deployment:
 
 
 async def _deploy_hostile(harness: ContractHarness, name: str) -> Contract:
-    source = (HOSTILE / f"{name}.vy").read_text()
-    compiled = vyper.compile_code(source, output_formats=["abi", "bytecode"])
-    return await harness.deploy(compiled["abi"], compiled["bytecode"])
+    return await harness.deploy(*compiled((HOSTILE / f"{name}.vy").read_text()))
 
 
 async def deploy(binary: Path) -> Deployment:

@@ -30,7 +30,7 @@ from tests.support.pages.sentences import (
     execution_events,
     false_sentences,
 )
-from tests.support.resource_usage import progress
+from tests.support.resource_usage import family, progress
 
 SETTLED_BLOCKS = 20
 """The newest blocks are left out, because the arena plays on and they may not be final."""
@@ -149,19 +149,12 @@ def print_liquidations(devnet: control.Control, last_block: int) -> None:
     figure("arena.liquidations_with_bad_debt", len(debts), f"of {len(closed)}")
 
 
-def _children(pid: int) -> Iterator[int]:
-    for task in Path(f"/proc/{pid}/task").iterdir():
-        for child in map(int, (task / "children").read_text().split()):
-            yield child
-            yield from _children(child)
-
-
 @contextmanager
 def _suspended(devnet: control.Control, word: str) -> Iterator[None]:
     """Suspend the devnet's process whose command line has a word."""
     pid = next(
         child
-        for child in _children(devnet.pid)
+        for child in family(devnet.pid)[1:]
         if word in Path(f"/proc/{child}/cmdline").read_text().split("\0")
     )
     os.kill(pid, signal.SIGSTOP)

@@ -2,13 +2,11 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import Any
-
-from vyper import compile_code
 
 from keeper.common.hashing import keccak
 from keeper.devnet.contract_harness import Contract, ContractHarness
+from tests.support.protocols.stand_in_tokens import compiled
 
 BATCH = 80
 SOURCE = """
@@ -36,13 +34,6 @@ def act(actions: DynArray[Action, 80]):
         extcall Member(self.members[action.who]).run(action.to, action.data)
 """
 Action = tuple[int, str, bytes]
-
-
-@cache
-def compiled(source: str) -> tuple[Any, str]:
-    """Return the ABI and creation code of a Vyper source."""
-    code = compile_code(source, output_formats=("abi", "bytecode"))
-    return code["abi"], code["bytecode"]
 
 
 def action(member: int, contract: Contract, name: str, *args: Any) -> Action:

@@ -1,11 +1,7 @@
 """Contracts between a venue and a feed, with the getters of those on live chains."""
 
-from functools import cache
-from typing import Any
-
-from vyper import compile_code
-
 from keeper.devnet.contract_harness import Contract, ContractHarness
+from tests.support.protocols.stand_in_tokens import compiled
 
 _FEED = """
 interface Feed:
@@ -103,25 +99,14 @@ def typeAndVersion() -> String[32]:
 )
 
 
-@cache
-def _compiled(source: str) -> dict[str, Any]:
-    return dict(compile_code(source, output_formats=["abi", "bytecode"]))
-
-
-async def _deploy(harness: ContractHarness, source: str, feed: Contract) -> Contract:
-    return await harness.deploy(
-        _compiled(source)["abi"], _compiled(source)["bytecode"], feed.address
-    )
-
-
 async def feed_proxy(harness: ContractHarness, feed: Contract) -> Contract:
     """Deploy a proxy like Chainlink's: it answers for an aggregator, which emits the logs."""
-    return await _deploy(harness, _PROXY, feed)
+    return await harness.deploy(*compiled(_PROXY), feed.address)
 
 
 async def morpho_oracle(harness: ContractHarness, feed: Contract) -> Contract:
     """Deploy a Morpho oracle of a token with 18 decimals, in a dollar token with 6."""
-    return await _deploy(harness, _MORPHO_ORACLE, feed)
+    return await harness.deploy(*compiled(_MORPHO_ORACLE), feed.address)
 
 
 async def svr_feed(harness: ContractHarness, feed: Contract) -> Contract:
@@ -130,4 +115,4 @@ async def svr_feed(harness: ContractHarness, feed: Contract) -> Contract:
     `transmit` logs an answer, which takes effect `SVR_CUTOFF_S` later without another log.
     `transmitSecondary`, the transaction that is auctioned, makes an answer effective at once.
     """
-    return await _deploy(harness, _SVR_FEED, feed)
+    return await harness.deploy(*compiled(_SVR_FEED), feed.address)

@@ -1,4 +1,9 @@
-"""The Vyper sources of stand-in vaults and wrappers."""
+"""The Vyper sources of stand-in vaults and wrappers, and their compiler."""
+
+from functools import cache
+from typing import Any
+
+from vyper import compile_code
 
 SHARE = """
 # pragma version 0.4.3
@@ -132,3 +137,10 @@ def withdraw(assets: uint256, receiver: address, owner: address) -> uint256:
     return assets
 """
 )
+
+
+@cache
+def compiled(source: str) -> tuple[Any, str]:
+    """Return the ABI and creation code of a Vyper source."""
+    code = compile_code(source, output_formats=("abi", "bytecode"))
+    return code["abi"], code["bytecode"]

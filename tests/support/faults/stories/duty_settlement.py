@@ -26,10 +26,10 @@ from tests.support.faults.stories.duty import (
 from tests.support.faults.stories.member import _hex
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.price_oracles import morpho_oracle
+from tests.support.protocols.stand_in_tokens import compiled
 
 VAULT_SOURCE = (Path(__file__).parents[3] / "contracts/hostile/FakeVault.vy").read_text()
 SMALL_BUDGET, LEFT = 3_000, 4_000

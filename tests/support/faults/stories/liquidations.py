@@ -31,11 +31,10 @@ from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.story import SENDING, Story, Truth
 from tests.support.faults.world import World
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD, lending
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.price_oracles import morpho_oracle
-from tests.support.protocols.stand_in_tokens import SHARE
+from tests.support.protocols.stand_in_tokens import SHARE, compiled
 
 COLLATERAL, CALM_PRICE, CRASH_PRICE = 10 * ETHER, 2_000, 1_890
 MAX_LOSS_USD = 5

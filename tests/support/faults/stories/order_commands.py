@@ -15,11 +15,10 @@ from tests.support.faults.services import Service
 from tests.support.faults.stories.owner_commands import OwnerCommands, Step
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.guard.orders import deploy_stata
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.morpho_lists import morpho_lists
-from tests.support.protocols.stand_in_tokens import VAULT_V2
+from tests.support.protocols.stand_in_tokens import VAULT_V2, compiled
 
 LOANS = 2
 _FUNDS = ("on Base: $7,000", "on Base: $5,000", "USDC on Arbitrum One: $9,000")

@@ -49,10 +49,9 @@ from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.guard.order_terms import LIMITS, repayment, terms_of
 from tests.support.guard.orders import delegate_to_metamask, sign
-from tests.support.protocols.aave_borrowers import compiled
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 from tests.support.protocols.safe import deploy_safe, safe_signature
-from tests.support.protocols.stand_in_tokens import SHARE, VAULT_V2
+from tests.support.protocols.stand_in_tokens import SHARE, VAULT_V2, compiled
 from tests.support.protocols.uniswap_v4 import SWAP, deploy_uniswap_v4
 
 BORROWERS = {"vault": 4, "swap": 5, "ether": 6, "stop": 7}
