@@ -87,7 +87,6 @@ class KeeperProcess:
     peer: str = ""
     keys: Keys | None = None
     process: trio.Process | None = None
-    restarts: int = 0
     guard: RegisterChild | None = None
     command: list[str] = field(default_factory=keeper_command)
     is_detached: bool = False

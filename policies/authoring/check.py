@@ -21,6 +21,7 @@ import ast
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -92,7 +93,7 @@ class _Run:
     times_us: tuple[int, ...]
     boot_ms: float
     # The child's first message, with the policy's kind and time budget.
-    ready: api.Ready | None
+    ready: api.Ready
     prints: str
     shown: tuple[api.MarketView, ...]
     """The views as the policy received them."""
@@ -102,7 +103,7 @@ async def _run_views(
     spec: PolicySpec,
     views: Sequence[api.MarketView],
     state: bytes,
-    on_view: Callable[[], None],
+    on_view: Callable[[], None] = lambda: None,
     *,
     as_given: bool = False,
 ) -> _Run:
@@ -332,10 +333,8 @@ def schema_gaps(schema: dict[str, Any]) -> list[str]:
 
 
 class _Checker:
-    def __init__(
-        self, spec: PolicySpec, views: Sequence[api.MarketView], progress: Progress
-    ) -> None:
-        self.spec, self.views, self.progress = spec, views, progress
+    def __init__(self, spec: PolicySpec, progress: Progress) -> None:
+        self.spec, self.progress = spec, progress
         self.findings: list[CheckResult] = []
         self.all_passed = True
         self.fault_output = ""
@@ -379,7 +378,7 @@ async def check_policy(
         schema: the JSON schema of its configuration, if known.
         progress: receives (run, views done, views in all).
     """
-    checker = _Checker(spec, views, progress)
+    checker = _Checker(spec, progress)
     reference: list[_Run] = []
     times: list[tuple[int, ...]] = []
     half = len(views) // 2
@@ -393,7 +392,6 @@ async def check_policy(
 
     async def unexecutable_act() -> str:
         ready = reference[0].ready
-        assert ready is not None
         pairs = zip(views, reference[0].answers, strict=True)
         return next(filter(None, (find_unexecutable_act(*pair, ready.kind) for pair in pairs)), "")
 
@@ -406,21 +404,10 @@ async def check_policy(
         times.append(other.times_us)
         return _difference_message(views, first_difference(reference[0].answers, other.answers))
 
-    async def reads_clock_or_random() -> str:
-        return await rerun("again", 1)
-
-    async def depends_on_set_order() -> str:
-        return await rerun("hash seed", 2)
-
     async def hides_state() -> str:
         first = reference[0].answers[:half]
-        rest = await _run_views(
-            replace(spec, hash_seed=1),
-            views[half:],
-            first[-1].state if first else b"",
-            _ignore_progress,
-            as_given=True,
-        )
+        state = first[-1].state if first else b""
+        rest = await _run_views(replace(spec, hash_seed=1), views[half:], state, as_given=True)
         index = first_difference(reference[0].answers, first + rest.answers)
         return "" if index is None else _difference_message(views, index) + HIDDEN_STATE_REMEDY
 
@@ -440,21 +427,16 @@ async def check_policy(
         return ", ".join(schema_gaps(schema)) if schema is not None else ""
 
     async def exceeds_budget() -> str:
-        ready = reference[0].ready
-        budget_ms = spec.budget_ms or (ready.budget_ms if ready else 50)
+        budget_ms = spec.budget_ms or reference[0].ready.budget_ms
         p99 = quantile(_min_times(times), P99)
         return f"p99 {p99} µs of a budget of {budget_ms} ms" if p99 > budget_ms * 1000 else ""
 
     await checker.judge("contract", reference_run, f"answered {len(views)} views")
-    if (
-        reference
-        and (ready := reference[0].ready)
-        and (unread := unfilled(ready.kind, ready.wants))
-    ):
+    if reference and (unread := unfilled(reference[0].ready.kind, reference[0].ready.wants)):
         checker.findings[0] = CheckResult("contract", True, f"answered every view, but {unread}")
-    await checker.judge("clock or chance", reads_clock_or_random, "two equal runs agree")
+    await checker.judge("clock or chance", partial(rerun, "again", 1), "two equal runs agree")
     await checker.judge("source", calls_in_source, "calls no clock or random generator")
-    await checker.judge("set order", depends_on_set_order, "two hash seeds agree")
+    await checker.judge("set order", partial(rerun, "hash seed", 2), "two hash seeds agree")
     await checker.judge("hidden state", hides_state, f"a restart after view {half} changes nothing")
     await checker.judge("look-ahead", looks_ahead, "a shifted clock changes nothing")
     await checker.judge(
@@ -468,9 +450,9 @@ async def check_policy(
     )
     await checker.judge("budget", exceeds_budget, "p99 is within the budget")
     warning = ""
-    if reference and (ready := reference[0].ready):
+    if reference:
         decisions = [decision for answer in reference[0].answers for decision in answer.decisions]
-        warning = warning_of(ready.kind, decisions)
+        warning = warning_of(reference[0].ready.kind, decisions)
     await checker.judge("acts", unexecutable_act, warning or "every act could be carried out")
     boot_ms = reference[0].boot_ms if reference else 0.0
     return CheckReport(
@@ -483,10 +465,6 @@ async def check_policy(
         checker.fault_output or (reference[0].prints if reference else ""),
         (warning,) if warning and checker.all_passed else (),
     )
-
-
-def _ignore_progress() -> None:
-    """Ignore progress."""
 
 
 def _difference_message(views: Sequence[api.MarketView], index: int | None) -> str:

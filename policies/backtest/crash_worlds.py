@@ -26,7 +26,8 @@ from policies.data.convert import merge_by_market, notes_of, write
 from policies.data.crashes import CrashPrices
 from policies.data.datasets import DAYS, series_of
 from policies.data.series import ReadOptions, read
-from policies.data.sources import accounts_or_count, is_record, notes_in
+from policies.data.sources import accounts_or_count, notes_in
+from policies.records.format import is_record
 from policies.sandbox.process import PolicyFault, PolicySpec
 
 ACCOUNTS = (200, 1_000)
@@ -79,7 +80,7 @@ def read_crashes(
         path = Path(source)
         if str(source) in DAYS and (isinstance(source, str) or not path.exists()):
             series = [series_of(str(source), data)]
-        elif path.is_dir() or (path.exists() and is_record(path)):
+        elif path.exists() and is_record(path):
             raise ValueError(f"{source} is no price file; each world draws its path from candles")
         elif path.exists():
             series = merge_by_market(read(path, how))

@@ -38,7 +38,7 @@ from policies.data.initial_state import (
     with_non_dollar_loans,
 )
 from policies.data.series import ReadOptions
-from policies.records.format import MAGIC, StartingBook, Viewed, entries_in
+from policies.records.format import StartingBook, Viewed, entries_in, is_record
 
 MAX_ACCOUNTS = 200_000
 """Limit of accounts. Each takes about 300 bytes in each of the parallel simulators."""
@@ -72,22 +72,11 @@ def read_accounts(path: Path, how: ReadOptions | None = None) -> HoldingsFile:
     incomplete_rows: list[int] = []
     columns: list[str] = []
     try:
-        if path.is_dir():
+        if is_record(path):
             all_holdings = _recorded_holdings(path)
         else:
-            with path.open("rb") as file:
-                magic = file.read(len(MAGIC))
-            all_holdings = (
-                _recorded_holdings(path)
-                if magic == MAGIC
-                else read_holdings(
-                    path,
-                    how or ReadOptions(),
-                    total_rows.append,
-                    incomplete_rows.append,
-                    columns.append,
-                )
-            )
+            listeners = total_rows.append, incomplete_rows.append, columns.append
+            all_holdings = read_holdings(path, how or ReadOptions(), *listeners)
         holdings = [holding for holding in all_holdings if holding.size]
         if not holdings:
             raise ValueError("holds no account")

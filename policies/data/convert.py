@@ -23,7 +23,7 @@ from keeper.common.units import symbol, symbol_text
 from policies.data.accounts import MAX_ACCOUNTS, HoldingsFile, view_with_accounts
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_accounts
 from policies.data.paths import random_path, straight_path
-from policies.data.series import Candle, Rows, Series, usual_step
+from policies.data.series import Rows, Series, usual_step
 from policies.records.format import (
     ACCOUNTS_SOURCE_KEY,
     MAX_BODY,
@@ -73,10 +73,7 @@ def _candle_durations(rows: Rows) -> Rows:
 
 
 def path_of(
-    candles: Sequence[Candle] | Series,
-    step_ms: int,
-    seed: int | None = None,
-    needed: NeededPrices | None = None,
+    series: Series, step_ms: int, seed: int | None = None, needed: NeededPrices | None = None
 ) -> Iterator[tuple[int, int]]:
     """Yield (time, price) every `step_ms` along the candles.
 
@@ -84,20 +81,9 @@ def path_of(
     random walk, and a series of single prices holds each price until the next one. `needed`
     leaves candles out, and changes no price of the others.
     """
-    rng = Random(f"{seed} {candles.market if isinstance(candles, Series) else ''}")
-    # A series is `straight` if its file has one price per row instead of candles.
-    single_prices = isinstance(candles, Series) and candles.straight
-    rows = (
-        candles.rows
-        if isinstance(candles, Series)
-        else np.array(
-            [
-                (candle.at_ms, candle.open, candle.low, candle.high, candle.close)
-                for candle in candles
-            ],
-            dtype=np.int64,
-        )
-    )
+    rng = Random(f"{seed} {series.market}")
+    single_prices = series.straight  # its file has one price per row instead of candles
+    rows = series.rows
     lengths = _candle_durations(rows)  # a row is (time, open, low, high, close)
     part = slice(0, None) if needed is None else needed.rows_of(rows, step_ms)
     # The walk depends on all earlier draws, unless the file is too long to be played whole.

@@ -18,7 +18,7 @@ from keeper.common.storage.files import parse_json, read_text
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
-from policies.data.columns import ACCOUNT_ROLES, PRICE_ROLES, ColumnChoices, taken_text
+from policies.data.columns import ACCOUNT_ROLES, PRICE_ROLES, ColumnChoices, normalized, taken_text
 from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.data.json_rows import MAX_JSON
 from policies.data.market_names import USD_ASSETS, base_of_pair, dollar_market, words_of
@@ -121,12 +121,8 @@ def market_of(text: str) -> bytes:
         raise ValueError(f"{text[:40]!r} is not an asset name") from None
 
 
-def _normalized(name: str) -> str:
-    return "".join(character for character in name.casefold() if character.isalnum())
-
-
 def _is_header(cells: Sequence[str], _line: int) -> bool:
-    names = {_normalized(cell) for cell in cells}
+    names = {normalized(cell) for cell in cells}
     return not (names.isdisjoint(_ASSETS) or names.isdisjoint(_AMOUNTS)) or _is_whole_loan(names)
 
 
@@ -171,7 +167,7 @@ def read_holdings(
 
     table = _json(path) or table_reader.read(path, is_header, "assets and amounts")
     choices.check(table.header)
-    names = [_normalized(title) for title in choices.renamed(table.header, ACCOUNT_ROLES)]
+    names = [normalized(title) for title in choices.renamed(table.header, ACCOUNT_ROLES)]
     if not is_header(table.header, 0):
         raise ValueError(
             f"no columns of assets and amounts among {', '.join(table.header)}; name them `asset`"
@@ -274,10 +270,10 @@ def _kind(kind: str, side: str, *, has_entry_price: bool) -> tuple[int, int]:
     """Return the kind of a holding, and its sign if the row gives one."""
     matches = [
         _KIND_BY_LABEL.get(
-            _normalized(label).removesuffix("s"), _KIND_BY_LABEL.get(_normalized(label))
+            normalized(label).removesuffix("s"), _KIND_BY_LABEL.get(normalized(label))
         )
         for label in (kind, side)
-        if label and _normalized(label) != "both"
+        if label and normalized(label) != "both"
     ]
     if None in matches:
         raise ValueError(f"{(kind or side)[:40]!r} is neither perp, collateral nor debt")
@@ -349,10 +345,10 @@ def _flatten(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str
     nested = {name: child for name, child in value.items() if isinstance(child, dict | list)}
     if not nested:
         yield {**inherited, **scalars}
-    elif titles := [name for name in scalars if _normalized(name) in ("name", "id", "label")]:
+    elif titles := [name for name in scalars if normalized(name) in ("name", "id", "label")]:
         scalars["account"] = scalars.get("account") or scalars.pop(titles[0])
     for name, child in nested.items():
-        folded_key = _normalized(name).removesuffix("s")
+        folded_key = normalized(name).removesuffix("s")
         fields = {**inherited, **scalars}
         if folded_key in _KIND_BY_LABEL and folded_key not in ("position", "balance", "holding"):
             fields["kind"] = folded_key
@@ -374,7 +370,7 @@ def _by_asset(value: Any) -> Any:
     """Return {ETH: 30} as rows, and everything else as it is."""
     if (
         not isinstance(value, dict)
-        or not {_normalized(name) for name in value}.isdisjoint([*_ASSETS, *_AMOUNTS])
+        or not {normalized(name) for name in value}.isdisjoint([*_ASSETS, *_AMOUNTS])
         or any(isinstance(child, dict | list) for child in value.values())
     ):
         return value

@@ -236,19 +236,6 @@ def _layout(header: Sequence[str]) -> _Layout:
     )
 
 
-class _Bars:
-    """The bars of each market as they are read, five numbers a bar."""
-
-    def __init__(self) -> None:
-        self.by_market: dict[str, array[int]] = {}
-
-    def add(self, market: str, at_ms: int, prices: list[int]) -> None:
-        """Add a row; one price stands for all four."""
-        self.by_market.setdefault(market, array("q")).extend(
-            (at_ms, *(prices * (4 // len(prices))))
-        )
-
-
 def read(path: Path, how: ReadOptions = _DEFAULT_OPTIONS) -> tuple[Series, ...]:
     """Return the series of a file, one per market, by name.
 
@@ -291,7 +278,8 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
         and time is not None
         and day_first((line, row[time]) for line, row in table.rows() if time < len(row))
     )
-    bars, skipped, total_rows = _Bars(), 0, 0
+    bars: dict[str, array[int]] = {}
+    skipped = total_rows = 0
     market_names: dict[str, str] = {}
     rows = table.rows()
     if headerless:
@@ -313,7 +301,8 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
                 prices = [_price(names, row, at, layout, mark) for at in price_columns]
                 if layout.ticks:
                     prices[1:3] = sorted(prices[1:3])
-                bars.add(market, at_ms, prices)
+                corners = prices * (4 // len(prices))  # one price stands for all four
+                bars.setdefault(market, array("q")).extend((at_ms, *corners))
         except ValueError as error:
             if not how.skip_bad:
                 raise ValueError(f"row {line}: {error}; correct it, or pass --skip-bad") from None
@@ -323,7 +312,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     return _build_series(
         partial(guess_market, path.name, table.titles),
         how,
-        bars.by_market,
+        bars,
         notes,
         one_price_per_row=len(layout.prices[0][1]) == 1,
         headerless=headerless,

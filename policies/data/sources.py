@@ -25,12 +25,12 @@ from policies.data.initial_state import USDC
 from policies.data.series import ReadOptions, read
 from policies.records.format import (
     ACCOUNTS_SOURCE_KEY,
-    MAGIC,
     NOTES_KEY,
     RecordedMarket,
     Viewed,
     entries_in,
     head_of,
+    is_record,
 )
 
 
@@ -73,7 +73,7 @@ def as_record(
     custom_accounts = accounts_or_count(accounts, how)
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
-    if day is None and (path.is_dir() or (path.exists() and is_record(path))):
+    if day is None and path.exists() and is_record(path):
         if not custom_accounts:
             yield path
             return
@@ -145,12 +145,6 @@ def _rewrite_with_accounts(record: Path, out: Path, accounts: int | HoldingsFile
         if key not in (ACCOUNTS_SOURCE_KEY, NOTES_KEY)
     }
     write_ticks(ticks, out, accounts, {"seed": 1, **head})
-
-
-def is_record(path: Path) -> bool:
-    """Return whether a file begins as a record does."""
-    with path.open("rb") as file:
-        return file.read(len(MAGIC)) == MAGIC
 
 
 def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]:

@@ -513,14 +513,7 @@ def _framed(body: bytes) -> memoryview:
 
 
 def _fault_of(reply: _Reply, default: str, causes: frozenset[str] = CAUSES) -> PolicyFault:
-    trace = reply.trace if isinstance(reply, api.Fault) else ""
-    return PolicyFault(*_cause_and_detail(reply, default, causes), trace)
-
-
-def _cause_and_detail(
-    reply: _Reply, default: str, causes: frozenset[str] = CAUSES
-) -> tuple[str, str]:
     if isinstance(reply, api.Fault):
         cause = reply.cause if reply.cause in causes else "protocol"
-        return cause, reply.detail[:MAX_DETAIL]
-    return default, f"unexpected {type(reply).__name__.lower().strip('_')} frame"
+        return PolicyFault(cause, reply.detail[:MAX_DETAIL], reply.trace)
+    return PolicyFault(default, f"unexpected {type(reply).__name__.lower().strip('_')} frame")

@@ -29,6 +29,7 @@ from tests.support.trader_chains import (
     reverting,
     running_chains,
 )
+from tests.support.trader_venues import pass_time
 
 pytestmark = pytest.mark.anvil
 PAYEE = "0x" + "22" * 20
@@ -50,9 +51,7 @@ class Net(SimpleNamespace):
         return CliRunner().invoke(app, ["trade", *line.split(), *options])
 
     def skip(self, seconds):
-        for chain in (HUB, VENUE):
-            self.client.connection.request(chain, "evm_increaseTime", seconds)
-            self.client.connection.request(chain, "evm_mine")
+        pass_time(self.client, seconds)
 
     def deposit(self, dollars, client=None):
         client = client or self.client
@@ -60,6 +59,11 @@ class Net(SimpleNamespace):
         mint = encode_call("DevToken", "mint", client.connection.owner, dollars * USD)
         self.keeper.link.send(HUB, [ContractCall(token, mint)], "")
         client.deposit(dollars, chain=HUB)
+
+    def deposit_early(self, dollars):
+        """Deposit, and let the vault's window end."""
+        self.deposit(dollars)
+        self.skip(HOUR_S)
 
     def cash(self, address=PAYEE, chain=HUB):
         link = self.client.connection
@@ -96,8 +100,7 @@ def net(folder, tmp_path, monkeypatch):
 
 
 def test_a_request_that_can_never_be_paid_is_refused_with_the_largest_that_can(net):
-    net.deposit(400_000)
-    net.skip(HOUR_S)
+    net.deposit_early(400_000)
     sent = net.nonce()
     error = str(net.command(f"account withdraw all --chain {HUB} --to {PAYEE}").exception)
     assert "at most 120,000 USDC" in error
@@ -110,8 +113,7 @@ def test_a_request_that_can_never_be_paid_is_refused_with_the_largest_that_can(n
 
 
 def test_an_intent_shows_its_schedule_and_pays_all_of_it(net):
-    net.deposit(150_000)
-    net.skip(HOUR_S)
+    net.deposit_early(150_000)
     plan = net.client.plan_withdrawal("all", chain=HUB, to=PAYEE)
     amounts = [str(dollars * USD) for dollars in (40_500, 29_565, 79_935)]
     assert [part["amount"] for part in plan.steps[0].terms["schedule"]] == amounts
@@ -148,8 +150,7 @@ def test_parts_are_resumed_and_leave_room_for_another_trader(net):
 
 
 def test_a_request_whose_answer_was_lost_is_not_repeated(net, monkeypatch):
-    net.deposit(150_000)
-    net.skip(HOUR_S)
+    net.deposit_early(150_000)
     plan = net.client.plan_withdrawal(50_000, chain=HUB, to=PAYEE)
 
     def crash(*_):
@@ -165,8 +166,7 @@ def test_a_request_whose_answer_was_lost_is_not_repeated(net, monkeypatch):
 
 
 def test_an_outage_during_a_request_neither_ends_the_schedule_nor_repeats_it(net, monkeypatch):
-    net.deposit(150_000)
-    net.skip(HOUR_S)
+    net.deposit_early(150_000)
     failures, real = [UnreachableError("no endpoint answered")], vault.request_withdrawal
 
     def request(*arguments, check):
@@ -211,16 +211,14 @@ def test_a_part_that_another_lender_has_made_unpayable_is_sized_again(
 
 
 def test_an_amount_that_one_request_could_pay_is_awaited_even_without_wait(net):
-    net.deposit(400_000)
-    net.skip(HOUR_S)
+    net.deposit_early(400_000)
     plan = net.client.plan_withdrawal(110_000, chain=HUB, to=PAYEE)
     assert net.client.execute(plan, wait=False).state == "completed"
     assert net.cash() == 110_000 * USD
 
 
 def test_a_token_that_has_risen_meets_the_keepers_threshold_earlier(net, monkeypatch):
-    net.deposit(80_000)
-    net.skip(HOUR_S)
+    net.deposit_early(80_000)
     monkeypatch.setattr(withdrawal_parts, "DOLLAR_TOKENS", ())
     monkeypatch.setattr(withdrawal_parts, "prices", lambda _: {symbol("USDC"): 15 * 10**7})
     (step,) = net.client.plan_withdrawal("all", chain=HUB).steps
@@ -283,8 +281,7 @@ def test_show_lists_a_queued_release_as_unpaid_until_it_leaves_the_queue(net):
 
 
 def test_a_move_to_another_chain_takes_its_tokens_out_in_parts(net):
-    net.deposit(150_000)
-    net.skip(HOUR_S)
+    net.deposit_early(150_000)
     plan = net.client.plan_withdrawal(50_000, chain=VENUE, fee=100)
     assert [step.action for step in plan.steps] == ["withdraw", "order"]
     assert len(plan.steps[0].terms["schedule"]) == 2
@@ -333,8 +330,7 @@ def test_show_gives_the_reason_of_an_unpaid_request(net):
         return withdrawal
 
     net.keeper.fund_pools()
-    net.deposit(400_000)
-    net.skip(HOUR_S)
+    net.deposit_early(400_000)
     assert "has only 400,000 USDC" in request(500_000).reason
     assert "at most 120,000 USDC" in request(400_000).reason
     assert "can never be paid" in " ".join(net.command("account show").stdout.split())
@@ -414,8 +410,7 @@ def test_an_unreachable_chain_does_not_stop_the_exit_on_another(net):
 
 def test_a_stored_withdrawal_does_not_pay_a_wallet_that_only_another_chain_has_got_since(net):
     safe = "0x" + "5a" * 20
-    net.deposit(50_000)
-    net.skip(HOUR_S)
+    net.deposit_early(50_000)
     plan = net.client.plan_withdrawal(20_000, chain=HUB, to=safe)
     net.client.connection.request(VENUE, "anvil_setCode", safe, "0x00")
     ended = net.client.execute(plan)
@@ -425,8 +420,7 @@ def test_a_stored_withdrawal_does_not_pay_a_wallet_that_only_another_chain_has_g
 
 
 def test_the_repeat_of_an_interrupted_withdrawal_continues_it_and_a_later_one_is_new(net):
-    net.deposit(50_000)
-    net.skip(HOUR_S)
+    net.deposit_early(50_000)
     with (
         patch.object(net.keeper, "work", side_effect=KeyboardInterrupt),
         suppress(KeyboardInterrupt),

@@ -17,6 +17,7 @@ from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.vault import settler
 from tests.support.browser_wallet import page_request
 from tests.support.trader_chains import HUB, KEY, USD, VENUE, reverting, running_chains
+from tests.support.trader_venues import pass_time
 
 pytestmark = pytest.mark.anvil
 PAYEE = "0x" + "22" * 20
@@ -163,9 +164,7 @@ def test_an_interrupted_order_is_opened_once_and_ends_in_a_refund(net, monkeypat
             client.execute(plan)
     client.execute(plan.id, wait=False)
     assert client.contract(HUB, "Intents").functions.nonces(client.address).call() == 1
-    for chain in (HUB, VENUE):
-        client.connection.request(chain, "evm_increaseTime", 8 * 86_400)
-        client.connection.request(chain, "evm_mine")
+    pass_time(client, 8 * 86_400)
     assert client.status(plan.id).detail == "the order is refunding"
     assert len(client.escape(plan.id)) == 1
     assert client.status(plan.id).state == "refunded"
@@ -204,9 +203,7 @@ def test_pool_requests_and_flows_need_no_home(net, tmp_path):
     assert [row.wallet for row in net.client.show().balances] == [9_999 * USD] * 2
     paid = json.loads(net.keeper(f"flow pay {opened['flow'][:8]} --json").stdout)
     assert (paid["flow"], paid["transactions"]) == (opened["flow"], [])  # it has no outcome
-    for chain in (HUB, VENUE):
-        net.client.connection.request(chain, "evm_increaseTime", 8 * 86_400)
-        net.client.connection.request(chain, "evm_mine")
+    pass_time(net.client, 8 * 86_400)
     assert net.keeper(f"flow escape {flow}").exit_code == 0
     assert [row.wallet for row in net.client.show().balances] == [10_000 * USD] * 2
 
@@ -248,6 +245,15 @@ def test_a_browser_wallet_sends_the_transactions(net, monkeypatch):
     assert net.client.show().balances[0].deposited == 7 * USD
 
 
+def order_file(folder, **changes):
+    """Write an order for 99 USDC. A change to None leaves its field out."""
+    row = {"origin": HUB, "input_token": "USDC", "input_amount": 100 * USD, "recipient": PAYEE}
+    row |= {"destination": VENUE, "output_token": "USDC", "output_amount": 99 * USD, **changes}
+    path = folder / "order.json"
+    path.write_text(json.dumps({name: value for name, value in row.items() if value is not None}))
+    return path
+
+
 @pytest.mark.parametrize(
     ("change", "text"),
     [
@@ -264,13 +270,7 @@ def test_a_browser_wallet_sends_the_transactions(net, monkeypatch):
     ],
 )
 def test_order_files_are_validated_by_field(net, tmp_path, change, text):
-    row = {
-        "origin": HUB, "input_token": "USDC", "input_amount": 100 * USD, "destination": VENUE,
-        "output_token": "USDC", "output_amount": 99 * USD, "recipient": PAYEE,
-    } | change  # fmt: skip
-    path = tmp_path / "order.json"
-    path.write_text(json.dumps({name: value for name, value in row.items() if value is not None}))
-    result = net.keeper(f"intent open {path} --dry")
+    result = net.keeper(f"intent open {order_file(tmp_path, **change)} --dry")
     if text:
         with pytest.raises(ConfigError, match=text):
             raise result.exception
@@ -280,12 +280,8 @@ def test_order_files_are_validated_by_field(net, tmp_path, change, text):
 
 @pytest.mark.parametrize(("unit", "low"), [(1, True), (USD, False)])
 def test_an_order_file_with_a_low_fee_gets_a_note(net, tmp_path, unit, low):
-    row = {
-        "origin": HUB, "input_token": "USDC", "input_amount": 1000 * unit, "destination": VENUE,
-        "output_token": "USDC", "output_amount": 990 * unit, "recipient": PAYEE,
-    }  # fmt: skip
-    (tmp_path / "order.json").write_text(json.dumps(row))
-    result = net.keeper(f"intent open {tmp_path / 'order.json'} --dry --json")
+    path = order_file(tmp_path, input_amount=1000 * unit, output_amount=990 * unit)
+    result = net.keeper(f"intent open {path} --dry --json")
     assert result.exit_code == 0
     assert ("far below the usual" in result.stderr) == low
     assert "far below" not in result.stdout

@@ -41,7 +41,7 @@ from tests.support.trader_chains import (
     reverting,
 )
 from tests.support.trader_page import PageUser, Relay, entered, running, serving, until
-from tests.support.trader_venues import folder
+from tests.support.trader_venues import folder, pass_time
 
 __all__ = ["folder"]
 pytestmark = pytest.mark.anvil
@@ -67,6 +67,17 @@ def keeper(folder, client):
     keeper.fund_pools()
     keeper.publish(VENUE, 3_000)
     return keeper
+
+
+@pytest.fixture
+def wallet(client, browser, monkeypatch):
+    def send(chain, transaction):
+        call = ContractCall(*(bytes.fromhex(transaction[key][2:]) for key in ("to", "data")))
+        return client.connection.send(chain, [call], "").transaction
+
+    monkeypatch.setattr(wallet_queue, "OPEN_POLL_S", 1)
+    browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
+    return BrowserWallet(OWNER, [VENUE], signer(KEY), send)
 
 
 def deposited(client):
@@ -180,20 +191,14 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
 
 
 def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
-    folder, client, keeper, browser, monkeypatch
+    folder, client, keeper, browser, wallet
 ):
-    def send(chain, transaction):
-        call = ContractCall(*(bytes.fromhex(transaction[key][2:]) for key in ("to", "data")))
-        return client.connection.send(chain, [call], "").transaction
-
     def unanswered_send():
         return until(lambda: wallet.answer(browser, holds="eth_sendTransaction"))
 
-    monkeypatch.setattr(wallet_queue, "OPEN_POLL_S", 1)
-    wallet = BrowserWallet(OWNER, [VENUE], signer(KEY), send, rejects=1)
+    wallet.rejects = 1
     owner = partial(Client, folder, address=OWNER, wallet=pytest.fail)
     user = PageUser(browser, partial(wallet.answer, browser))
-    browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
     with serving(owner()) as url:
         user.open(url)
         user.sees("#deposit .hint", "Wallet 10,000")
@@ -234,18 +239,11 @@ def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
 
 
 def test_a_wallet_opens_with_stops_in_one_signature_and_changes_them(
-    folder, client, keeper, browser, monkeypatch
+    folder, client, keeper, browser, wallet
 ):
-    def send(chain, transaction):
-        call = ContractCall(*(bytes.fromhex(transaction[key][2:]) for key in ("to", "data")))
-        return client.connection.send(chain, [call], "").transaction
-
-    monkeypatch.setattr(wallet_queue, "OPEN_POLL_S", 1)
     client.deposit(5_000, chain=HUB)
     served(keeper, partial(client.credit, 1_000, chain=VENUE))
-    wallet = BrowserWallet(OWNER, [VENUE], signer(KEY), send)
     user = PageUser(browser, lambda: (wallet.answer(browser), keeper.work()))
-    browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
     with serving(Client(folder, address=OWNER, wallet=pytest.fail)) as url:
         user.open(url)
         user.sees("#trade .hint", "ETH-USD")
@@ -563,25 +561,20 @@ def test_a_step_that_is_interrupted_at_any_write_is_sent_once(client, monkeypatc
 
 
 def test_the_page_offers_the_exit_once_keepers_are_silent(client, keeper, browser):
-    def skip(seconds):
-        for chain in client.connection.chains:
-            client.connection.request(chain.id, "evm_increaseTime", seconds)
-            client.connection.request(chain.id, "evm_mine")
-
     user = PageUser(browser)
     client.deposit(100, chain=HUB)
     assert exit_notices(client) == []
     client.exit()
     client.execute(planned(client, {"form": "exit", "step": "cancel"}))
     assert exit_notices(client) == []
-    skip(2 * 3_600 + 60)
+    pass_time(client, 2 * 3_600 + 60)
     with serving(client) as url:
         user.open(url)
         user.sees("#warnings", "no sign of the keepers")
         user.fill("exit")
         user.complete("Start the exit")
         user.sees("#warnings", "100 USDC is waiting")
-        skip(120)
+        pass_time(client, 120)
         user.complete("Finish the exit")
     assert deposited(client) == 0
 

@@ -223,8 +223,7 @@ def test_a_position_is_held_at_the_cheapest_venue(client, keeper):
 
 def test_protection_spends_its_budget_then_reduces_and_reports_failure(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, 2_700)
+    publish(keeper, 2_700)
     assert client.show().health_ppm < 1_600_000
 
     def protect(health, **options):
@@ -329,8 +328,8 @@ def test_an_order_warns_that_it_needs_the_collateral_of_an_open_withdrawal(clien
     assert not client.preview("ETH-USD", 2, chain=VENUE).warning
 
 
-def test_a_liquidation_during_an_interruption_fails_the_protection(net, monkeypatch):
-    (client, keeper), titles = net, []
+def test_a_liquidation_during_an_interruption_fails_the_protection(client, keeper, monkeypatch):
+    titles = []
     client.order("ETH-USD", 2, chain=VENUE)
     plan = client.plan_protection(stop=2_800)
     between_rounds(monkeypatch, Mock(side_effect=KeyboardInterrupt))
@@ -425,12 +424,19 @@ def test_a_flow_locks_no_leg_if_a_later_one_would_fail(client, folder, tmp_path,
     assert client.show().balances[0].wallet == 3_000 * USD
 
 
+def hedge(client, keeper, dollars):
+    """Open a long and a short of 4 ETH at two venues, and move the price."""
+    client.deposit(500, chain=HUB)
+    client.order("ETH-USD", 4, chain=VENUE)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    publish(keeper, dollars)
+
+
 def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
     client.deposit(500, chain=HUB)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, 20_000)
+    publish(keeper, 20_000)
     with pytest.raises(RefusedError, match="liquidate the other side"):
         client.plan_position("ETH-USD", 4)
 
@@ -452,17 +458,11 @@ def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(client, ke
 
 
 def test_hold_closes_a_hedge_in_rounds_that_keepers_see_as_healthy(client, keeper, monkeypatch):
-    client.deposit(500, chain=HUB)
-    client.order("ETH-USD", 4, chain=VENUE)
-    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
-    publish(keeper, 11_000)
+    hedge(client, keeper, 11_000)
     finalize(client, HUB, VENUE, OTHER_VENUE)
-    plan, work, place, healths = (
-        client.plan_position("ETH-USD", 0),
-        keeper.work,
-        perps.place_order,
-        [],
-    )
+    plan = client.plan_position("ETH-USD", 0)
+    work, place = keeper.work, perps.place_order
+    healths = []
 
     def previewed(link, market, size, **terms):
         preview = client.preview("ETH-USD", f"{size / ETH:.8f}", chain=market.chain.id, close=True)
@@ -509,9 +509,9 @@ def test_a_credit_stays_while_positions_use_it_and_ends_with_the_last_close(clie
     ],
 )
 def test_a_protection_reports_its_sleep_and_a_stop_that_it_missed(
-    net, monkeypatch, lowest, title, outcome, state
+    client, keeper, monkeypatch, lowest, title, outcome, state
 ):
-    (client, keeper), notices, slept = net, [], []
+    notices, slept = [], []
     client.order("ETH-USD", 2, chain=VENUE)
     plan, unix = client.plan_protection(stop=2_800, duration=100), CLOCK.unix
     monkeypatch.setattr(CLOCK, "unix", lambda: unix() + sum(slept))
@@ -530,18 +530,13 @@ def test_a_protection_reports_its_sleep_and_a_stop_that_it_missed(
 
 
 def test_a_close_counts_only_on_final_deposits_and_trades(client, keeper):
-    client.deposit(500, chain=HUB)
-    client.order("ETH-USD", 4, chain=VENUE)
-    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, 20_000)
+    hedge(client, keeper, 20_000)
     finalize(client, HUB, VENUE, OTHER_VENUE)
     client.deposit(7_000, chain=HUB)
     assert [step.action for step in client.plan_position("ETH-USD", 0).steps] == ["unwind"]
     finalize(client, HUB)
     assert len(client.plan_position("ETH-USD", 0).steps) == 2
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, 60_000)
+    publish(keeper, 60_000)
     client.order("ETH-USD", 4, chain=OTHER_VENUE, close=True)
     lines = []
     client.connection.progress = lines.append
@@ -551,8 +546,7 @@ def test_a_close_counts_only_on_final_deposits_and_trades(client, keeper):
 
 def test_a_realised_loss_counts_while_it_is_not_final(client, keeper):
     client.order("ETH-USD", 4, chain=VENUE)
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, 2_700)
+    publish(keeper, 2_700)
     finalize(client, VENUE)  # the opening fee is then omitted from both readings
     before = client.show().equity_uusd
     client.order("ETH-USD", 2, chain=VENUE, close=True)
@@ -569,8 +563,7 @@ def test_protection_is_not_confirmed_before_keepers_see_its_deposit(client, keep
     finalize(client, HUB, VENUE)
 
     def protect(price):
-        for venue in (VENUE, OTHER_VENUE):
-            keeper.publish(venue, price)
+        publish(keeper, price)
         return client.execute(client.plan_protection("1.6", target=4, budget=5_000, duration=0))
 
     assert protect(2_700).detail.startswith("NOT CONFIRMED: keepers see a health of 1.")

@@ -59,3 +59,10 @@ def client(net: Served) -> Client:
 @pytest.fixture
 def keeper(net: Served) -> ApprovingKeeper:
     return net[1]
+
+
+def pass_time(client: Client, seconds: int) -> None:
+    """Mine a later block on every chain."""
+    for chain in client.connection.chains:
+        client.connection.request(chain.id, "evm_increaseTime", seconds)
+        client.connection.request(chain.id, "evm_mine")

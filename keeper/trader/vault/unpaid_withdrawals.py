@@ -4,7 +4,7 @@ The vault shows whether a request is open, however old it is. Only its event has
 """
 
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from keeper.chain.port import Log
@@ -59,27 +59,19 @@ def unpaid_withdrawals(
             )
 
 
+@dataclass(frozen=True, slots=True)
 class _OpenRequest:
-    def __init__(
-        self,
-        logs: AccountLogs,
-        statement: Statement,
-        chain: ChainSpec,
-        address: bytes,
-        token: Token,
-    ) -> None:
-        self._logs = logs
-        self._connection = logs.connection
-        self._statement = statement
-        self._chain = chain
-        self._vault = address
-        self._token = token
+    logs: AccountLogs
+    statement: Statement
+    chain: ChainSpec
+    vault: bytes
+    token: Token
 
     def explained(self) -> Iterator[UnpaidWithdrawal]:
         """Yield the request, unless it has been paid during the reading."""
-        chain, token = self._chain, self._token
+        chain, token = self.chain, self.token
         found = UnpaidWithdrawal(
-            chain.id, hex_of(self._vault), symbol_text(token.asset), token.decimals
+            chain.id, hex_of(self.vault), symbol_text(token.asset), token.decimals
         )
         log = self._event()
         if log is None or not (amount := unsigned(log.data, 0)):
@@ -87,7 +79,7 @@ class _OpenRequest:
             reason = "its event is not read yet; a new request replaces it"
             found = replace(found, reason=reason, is_delayed=log is None)
         else:
-            final = self._connection.final_head(chain.id)
+            final = self.logs.connection.final_head(chain.id)
             is_final = log.block.number <= final.number
             obstacle = self._obstacle(log, is_final=is_final)
             if is_final and not obstacle:
@@ -97,50 +89,50 @@ class _OpenRequest:
                 found, amount=amount, reason=obstacle or usual, is_delayed=bool(obstacle)
             )
         if not found.is_delayed or vault.has_open_request(
-            self._connection, chain, self._vault, token
+            self.logs.connection, chain, self.vault, token
         ):
             yield found
 
     def _event(self) -> Log | None:
-        topics = WITHDRAW_REQUESTED_TOPIC, self._connection.account, word(self._token.address)
+        topics = WITHDRAW_REQUESTED_TOPIC, self.logs.connection.account, word(self.token.address)
 
         def newest(logs: list[Log]) -> Log | None:
-            own = (log for log in logs if log.address == self._vault and log.topics == topics)
+            own = (log for log in logs if log.address == self.vault and log.topics == topics)
             return max(own, key=lambda log: (log.block.number, log.position), default=None)
 
-        chain = self._chain
-        read = self._statement.events.get(self._chain.id)
+        chain = self.chain
+        read = self.statement.events.get(self.chain.id)
         if read and (log := newest(read.since((read.unread or 0) + 1))):
             return log
-        read = self._logs.read(chain, chain.start_block)
+        read = self.logs.read(chain, chain.start_block)
         return newest(read.since((read.unread or 0) + 1))
 
     def _obstacle(self, log: Log, *, is_final: bool) -> str:
-        connection, chain, token = self._connection, self._chain, self._token
+        connection, chain, token = self.logs.connection, self.chain, self.token
         amount, to, nonce = unsigned(log.data, 0), address_at(log.data, 1), unsigned(log.data, 2)
-        place = chain.id, self._vault, token.asset
-        held = sum(leg.size for leg in self._statement.legs if leg.key[:3] == place)
+        place = chain.id, self.vault, token.asset
+        held = sum(leg.size for leg in self.statement.legs if leg.key[:3] == place)
         if held < amount:
             return f"the account has only {vault.amount_text(held, token)} there; request less"
-        if vault.holds_only_dust(self._statement):
+        if vault.holds_only_dust(self.statement):
             return f"{DUST}; `keeper trade account exit` pays any amount"
-        limits = limits_of(connection, chain, self._vault, token)
+        limits = limits_of(connection, chain, self.vault, token)
         largest = largest_payment(limits, 0)
         if largest is not None and amount > largest:
             error = vault.above_limit(connection, chain, token, amount, largest, to)
             return f"{error.what}; {error.remedy}"
         if delay := delay_text(limits, amount, 0 if is_final else limits.waits.decision_s):
             return delay
-        reported = self._statement.request(RequestKind.WITHDRAW, chain.id, nonce)
+        reported = self.statement.request(RequestKind.WITHDRAW, chain.id, nonce)
         if reported and reported.cause and reported.reason is not Refusal.NOT_FINAL:
             return reported.cause
-        after = self._statement.without(*place, amount)
+        after = self.statement.without(*place, amount)
         if missing := after.missing(after.credits):
             return f"positions, credits or debts need about {dollars(missing)} of it"
         return ""
 
     def _lateness(self, log: Log) -> str:
-        connection, chain = self._connection, self._chain.id
+        connection, chain = self.logs.connection, self.chain.id
         requested_at = connection.head(chain, log.block.number).timestamp
         age_s = connection.head(chain).timestamp - requested_at
         if age_s <= waits_on(connection, chain).longest_final_s + OVERDUE_S:

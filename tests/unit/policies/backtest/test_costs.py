@@ -3,6 +3,7 @@
 import json
 from random import Random
 
+import numpy as np
 import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
@@ -14,7 +15,7 @@ from policies.backtest.simulators.market import MarketSimulator
 from policies.data.convert import path_of
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, generate_view
 from policies.data.paths import random_path
-from policies.data.series import Candle
+from policies.data.series import Series
 from policies.lib.sizing import impact_ppm
 from policies.lib.view_index import is_lending
 
@@ -91,7 +92,7 @@ def test_a_random_path_starts_at_the_open_and_reaches_both_extremes(ticks):
 
 
 def test_the_first_tick_reveals_the_low_only_on_the_fixed_path():
-    bars = [Candle(minute * 60_000, *CANDLE) for minute in range(200)]
+    bars = Series("", np.array([(minute * 60_000, *CANDLE) for minute in range(200)]))
 
     def lows_guessed(seed):
         prices = [price for _, price in path_of(bars, 10_000, seed)]
