@@ -130,14 +130,6 @@ def account_name(text: str) -> str:
     )
 
 
-def evm_chains(settings: Config) -> list[ChainId]:
-    """Return the home's chains without those of the Bitcoin family."""
-    specs = network.load(settings.network_file).chains if settings.network_file.exists() else ()
-    # Only a chain of the Bitcoin family has a `ledger`.
-    bitcoin_chains = {spec.id for spec in specs if spec.ledger}
-    return [chain for chain in settings.endpoints if chain not in bitcoin_chains]
-
-
 async def read_holdings(
     session: Session,
     settings: Config,

@@ -16,11 +16,19 @@ from keeper.cli.common.passwords import ask_password
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
-from keeper.settings import config, keys
+from keeper.settings import config, keys, network
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.transactions.sessions.session import Session
 from keeper.transactions.signing.signer import Sender
+
+
+def evm_chains(settings: config.Config) -> list[ChainId]:
+    """Return the home's chains without those of the Bitcoin family."""
+    specs = network.load(settings.network_file).chains if settings.network_file.exists() else ()
+    # Only a chain of the Bitcoin family has a `ledger`.
+    bitcoin_chains = {spec.id for spec in specs if spec.ledger}
+    return [chain for chain in settings.endpoints if chain not in bitcoin_chains]
 
 
 def print_progress(text: str) -> None:

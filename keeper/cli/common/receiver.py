@@ -5,10 +5,9 @@ from functools import partial
 
 from eth_utils.address import is_hex_address
 
-from keeper.cli.common.onchain import session_of
+from keeper.cli.common.onchain import evm_chains, session_of
 from keeper.common.units import ChainId
 from keeper.settings import config, network
-from keeper.standalone.holdings import evm_chains
 from keeper.transactions.receiver import check_receiver, contracts_of
 
 _VENUE_CONTRACT_KEYS = "pool", "blue", "data", "oracle", "router", "quoter"

@@ -16,7 +16,7 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import session_of
+from keeper.cli.common.onchain import evm_chains, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table, print_value
 from keeper.cli.common.passwords import ask_password
 from keeper.cli.wallet.claims import claim_json, claims_of, print_claims
@@ -31,7 +31,6 @@ from keeper.standalone.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     account_name,
-    evm_chains,
     read_holdings,
 )
 from keeper.transactions.signing.accounts import account_of

@@ -12,7 +12,7 @@ from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.cli.common.amounts import chain_of
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import send, session_of
+from keeper.cli.common.onchain import evm_chains, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.common.receiver import check_payment
 from keeper.cli.wallet.claims import (
@@ -38,7 +38,6 @@ from keeper.standalone.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     account_name,
-    evm_chains,
     read_holdings,
 )
 from keeper.standalone.withdrawal import (

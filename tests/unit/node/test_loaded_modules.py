@@ -45,6 +45,9 @@ from pathlib import Path
 
 import trio
 
+import keeper.cli.devnet.app
+import keeper.cli.network.app
+import keeper.cli.network.join
 import keeper.cli.run
 import keeper.cli.status
 from keeper.network.node import Node
