@@ -1,6 +1,6 @@
 """`keeper doctor`: check everything that a node needs, before it starts or while it runs.
 
-The checks of a network are imported only for a home that has one.
+The checks of a network, the guard and the liquidator are imported only for a home that uses them.
 """
 
 from collections import Counter
@@ -19,8 +19,6 @@ from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.common import formatting
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.guard import doctor as guard_doctor
-from keeper.liquidator import doctor as liquidator_doctor
 from keeper.node.doctor import chains, home, light_clients, machine, running, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure
@@ -30,7 +28,7 @@ from keeper.settings import network as network_file
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
-from keeper.standalone.services import sender_roles
+from keeper.standalone.services import sender_roles, uses_services
 
 app = typer.Typer()
 
@@ -192,7 +190,10 @@ async def _examine_services(
         from keeper.network.doctor.books import check_books
 
         add(*await check_books(session_of(settings), spec, settings.quotes))
-    if spec is not None or settings.standalone:
+    if settings.standalone or (spec is not None and uses_services(settings)):
+        from keeper.guard import doctor as guard_doctor
+        from keeper.liquidator import doctor as liquidator_doctor
+
         session = session_of(settings)
         add(*await guard_doctor.examine(session, settings, keys, is_running(settings.home), status))
         add(*await liquidator_doctor.examine(session, settings, status))

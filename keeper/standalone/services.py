@@ -50,12 +50,16 @@ def register_when_used(host: ServiceHost, services: Services) -> None:
     Raises:
         ConfigError: a setting of either cannot be used.
     """
-    config = host.config
-    if config.venues or config.guard.serve_published or _guard_has_work(config):
+    if uses_services(host.config):
         register_services(host, services)
     else:
-        bridges_of_home(config)  # a wrong section must fail the start, and not the running member
+        bridges_of_home(host.config)  # a wrong section must fail the start, not the running member
         services.tasks.append(partial(_run_from_first_account, host, services))
+
+
+def uses_services(config: Config) -> bool:
+    """Return whether a home has work for the guard or a liquidator."""
+    return bool(config.venues) or config.guard.serve_published or _guard_has_work(config)
 
 
 async def _run_from_first_account(host: ServiceHost, services: Services) -> None:

@@ -46,6 +46,7 @@ from pathlib import Path
 import trio
 
 import keeper.cli.devnet.app
+import keeper.cli.doctor
 import keeper.cli.network.app
 import keeper.cli.network.join
 import keeper.cli.run
