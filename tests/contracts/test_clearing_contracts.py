@@ -62,7 +62,7 @@ from tests.support.contracts import (
     trade,
     voted,
 )
-from tests.support.models.clearing import CREDIT_LIFE_S
+from tests.support.models.clearing import CREDIT_LIFE_S, ClearingEnv
 from tests.support.released_contracts import creation_data, released_abi
 
 USDC = symbol("USDC")
@@ -161,6 +161,9 @@ class Net:
     def at(self, ref: CutBlock) -> Table:
         return self.table
 
+    pass_views = ClearingEnv.pass_views
+    run = ClearingEnv.run
+
     def view(self) -> Snapshot:
         """Decide one view on the chain as it is."""
         self.env.mine(1, self.number % 2)  # two views a second
@@ -221,10 +224,7 @@ class Net:
 
     def settle(self) -> None:
         """Decide views until nothing is left to transfer."""
-        for _ in range(12):
-            for decision in self.view().decisions:
-                if decision.kind == "Transfer":
-                    self.bring(decision)
+        self.run(12, ["Transfer"])
 
     def balance(self, account: bytes) -> int:
         token = self.env.at["DevToken"]
@@ -301,8 +301,7 @@ def auction(net: Net, keepers: list[bytes]) -> Decision:
         for i, keeper in enumerate(keepers)
     ]
     net.commitments = tuple(sorted(SeenCommitment(v.view, v.bidder, v.commitment) for v in vectors))
-    for _ in range(COMMIT_VIEWS):
-        net.view()
+    net.pass_views(COMMIT_VIEWS)
     net.bodies = {vector.commitment: vector.encode() for vector in vectors}
     net.commitments, net.reveals = (), tuple(sorted(net.bodies))
     net.view()
@@ -411,11 +410,9 @@ def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
         keepers = make_liquidatable(net)
         vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
         net.commitments = (SeenCommitment(vector.view, keepers[0], vector.commitment),)
-        for _ in range(COMMIT_VIEWS):
-            net.view()
+        net.pass_views(COMMIT_VIEWS)
         net.commitments = ()
-        for _ in range(REVEAL_VIEWS):
-            net.view()
+        net.pass_views(REVEAL_VIEWS)
         penalty = net.only("Penalty")
         net.bring(penalty)
         amount = penalty.fields[2]
@@ -457,8 +454,7 @@ def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
             "expiry": env.now + 99,
         }
         leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
-        sealed = env.seal(leaf)
-        net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move.values())
+        net.call("Vault", "transfer", *env.proven(leaf), *move.values())
         assert net.balance(rich) == 30_000 * USD
         net.view()
         stop = net.only("Stop")

@@ -60,12 +60,6 @@ class ExitNet(Net):
         self.call("Vault", "exit", 0, token, payee, sender=owner)
         return int(self.env.call("DevToken", "balanceOf", payee).value)
 
-    def live(self, views: int) -> None:
-        """Decide views and submit every decision immediately."""
-        for _ in range(views):
-            for decision in self.view().decisions:
-                self.bring(decision)
-
 
 def net_with_position(**options: bool) -> ExitNet:
     """Return a chain on which alice is long 4 ETH, and has paid her fee."""
@@ -74,9 +68,9 @@ def net_with_position(**options: bool) -> ExitNet:
     fund(net, pool_account(net.network, net.chain), 5_000 * USD)
     fund(net, system_account(net.network, SystemAccount.INSURANCE), 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
-    net.live(net.setting.parameters.clearing.netting_ticks)  # the pool now has credit too
+    net.run(net.setting.parameters.clearing.netting_ticks)  # the pool now has credit too
     trade(net.env, "alice", 4 * E8, call=net.call)
-    net.live(12)
+    net.run(12)
     return net
 
 
@@ -92,18 +86,18 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
     insurance = system_account(net.network, SystemAccount.INSURANCE)
     for _ in range(3):  # repeated attempts fail too
         net.call("Vault", "start_exit", 0, sender="alice")
-        net.live(2)
+        net.run(2)
         net.env.mine(EXIT_DELAY)
         with pytest.raises(Reverted, match="no exit under way"):
             net.exit("alice")
     close_at_a_loss(net)
-    net.live(12)
+    net.run(12)
     assert net.balance(insurance) == 1_000 * USD  # her own collateral paid
     for _ in range(CREDIT_LIFE_S):
         net.env.mine()
     left = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")  # no liabilities, so no challenge
-    net.live(2)
+    net.run(2)
     net.env.mine(EXIT_DELAY)
     assert net.exit("alice") == left > 590 * USD
 
@@ -112,7 +106,7 @@ def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> No
     net = net_with_position(watched=False)
     collateral = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")
-    net.live(2)
+    net.run(2)
     net.env.mine(max(EXIT_DELAY, CREDIT_LIFE_S))
     close_at_a_loss(net)
     assert net.exit("alice") == collateral
@@ -121,7 +115,7 @@ def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> No
 def test_a_position_on_another_chain_blocks_the_exit() -> None:
     net = net_with_position(venues=False)
     net.call("Vault", "start_exit", 0, sender="alice")
-    net.live(2)
+    net.run(2)
     net.env.mine(EXIT_DELAY)
     with pytest.raises(Reverted, match="no exit under way"):
         net.exit("alice")
@@ -133,13 +127,13 @@ def test_a_gain_in_the_queue_counts_for_the_winner():
     fund(net, alice, 220_000 * USD)
     fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
     net.call("Perps", "request_credit", 0, 105_000 * USD, sender="alice")
-    net.live(4)
+    net.run(4)
     trade(env, "alice", 500 * E8, call=net.call)
-    net.live(8)
+    net.run(8)
     net.eth = 2_300
     set_price(env, "ETH", 2_300)
     close(env, "alice", 500 * E8, call=net.call)
-    net.live(9)
+    net.run(9)
     (leaf,) = queued_leaves(net.table, env.at["Vault"])
     assert net.snapshot.margins[alice].equity > 350_000 * USD
     for _ in range(2):
@@ -157,8 +151,7 @@ def test_a_forged_transfer_never_lowers_the_victims_equity(dollars):
     before = net.view().margins[alice].equity
     move = (alice, thief, env.at["DevToken"], dollars * USD, 77, env.now + 99)
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), *move)
-    sealed = env.seal(leaf)
-    net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move)
+    net.call("Vault", "transfer", *env.proven(leaf), *move)
     margins = net.view().margins
     assert margins[alice].equity == before
     assert thief not in margins

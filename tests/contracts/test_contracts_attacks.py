@@ -17,7 +17,7 @@ from p2p.frost.aggregate import Signature
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
-from tests.contracts.test_contracts_awards import award
+from tests.contracts.test_contracts_awards import award, void_task
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -191,12 +191,6 @@ def test_a_rank_cannot_execute_before_its_window(auction: ContractEnv) -> None:
             execute(auction, sealed, leaf, fields, sender=actor)
     auction.mine(3)
     execute(auction, sealed, leaf, fields, sender="keeper 1")
-
-
-def void_task(env: ContractEnv, task: bytes) -> None:
-    leaf = env.attest("Awards", "Healed(bytes32 task)", task)
-    sealed = env.seal(leaf)
-    env.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
 
 
 def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(

@@ -6,6 +6,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
+from tests.contracts.test_contracts_perps import realised
 from tests.support.contracts import (
     E8,
     ETHER,
@@ -13,7 +14,6 @@ from tests.support.contracts import (
     ContractEnv,
     Receipt,
     Sealed,
-    account_id,
     award_fields,
     award_tuple,
     close,
@@ -41,10 +41,6 @@ def unhealthy(env: ContractEnv) -> ContractEnv:
     return env
 
 
-def realised(env: ContractEnv, actor: str) -> int:
-    return int(env.call("Perps", "realised", account_id(env.actor(actor))).value)
-
-
 def bond(env: ContractEnv, actor: str) -> tuple[int, int, int, int, int]:
     value = env.call("Bonds", "stake", env.actor(actor)).value
     return (value[0], value[1], value[2], value[3], value[4])
@@ -58,8 +54,7 @@ def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, byt
 
 def void_task(env: ContractEnv, task: bytes) -> Receipt:
     leaf = env.attest("Awards", "Healed(bytes32 task)", task)
-    sealed = env.seal(leaf)
-    return env.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
+    return env.call("Awards", "void", *env.proven(leaf), task)
 
 
 def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> None:

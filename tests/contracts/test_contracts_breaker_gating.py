@@ -48,8 +48,7 @@ def grade(env: ContractEnv, scope: bytes, action: int, level: int, nonce: int = 
         "until": 0,
     }
     leaf = leaves.BREAKER_CHANGE.leaf(*env.place("Breaker"), **fields)
-    sealed = env.seal(leaf)
-    env.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
+    env.call("Breaker", "change", *env.proven(leaf), *fields.values())
 
 
 @pytest.mark.parametrize("scope", [EVERYWHERE, ETH_USD])
@@ -75,8 +74,7 @@ def test_releases_stop_and_an_exit_does_not(gated: ContractEnv) -> None:
         "expiry": gated.now + 9,
     }
     leaf = leaves.RELEASE_LEAF.leaf(*gated.place("Vault"), **fields)
-    sealed = gated.seal(leaf)
-    call = ("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    call = ("Vault", "release", *gated.proven(leaf), *fields.values())
     grade(gated, scope, WITHDRAW, STOP)
     with gated.reverts("breaker: stopped"):
         gated.call(*call)

@@ -24,10 +24,11 @@ from tests.support.contracts import (
 HOSTILE = Path(__file__).parent / "hostile"
 COMMIT, ABORT = 1, 2
 ARM_S, LOCK_S = 100, 5_000
+Chains = tuple[ContractEnv, ContractEnv]
 
 
 @pytest.fixture
-def chains(env: ContractEnv) -> tuple[ContractEnv, ContractEnv]:
+def chains(env: ContractEnv) -> Chains:
     """Two chains of one network with an escrow each; alice and bob hold tokens on both."""
     other = build_env(chain=env.chain + 1)
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")  # another address than here
@@ -43,7 +44,7 @@ def chains(env: ContractEnv) -> tuple[ContractEnv, ContractEnv]:
 class Swap:
     """Alice pays bob 100 on the first chain, bob pays alice 70 on the second."""
 
-    chains: tuple[ContractEnv, ContractEnv]
+    chains: Chains
     deposit: int = 0
     arm_s: int = ARM_S
     lock_s: int = LOCK_S
@@ -99,9 +100,7 @@ class Swap:
         chain = self.chains[index]
         place = chain.place("Escrow")
         leaf = leaves.FLOW_OUTCOME.leaf(*place, flow=self.id, outcome=outcome, late=late)
-        sealed = chain.seal(leaf)
-        proof = sealed.proof(leaf)
-        chain.call("Escrow", "settle", sealed.seal, proof, self.id, outcome, late)
+        chain.call("Escrow", "settle", *chain.proven(leaf), self.id, outcome, late)
 
     def pay(self, index: int) -> None:
         self.chains[index].call("Escrow", "pay", self.id, self.legs[index].struct)
@@ -122,11 +121,11 @@ class Swap:
         ]
 
 
-def make_swap(chains: tuple[ContractEnv, ContractEnv], **changes: int) -> Swap:
+def make_swap(chains: Chains, **changes: int) -> Swap:
     return replace(Swap(chains, began=chains[0].now), **changes)
 
 
-def test_commit_pays_every_leg(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_commit_pays_every_leg(chains: Chains) -> None:
     swap = make_swap(chains)
     for index in range(2):
         assert swap.prepare(index).value == swap.id
@@ -141,7 +140,7 @@ def test_commit_pays_every_leg(chains: tuple[ContractEnv, ContractEnv]) -> None:
             swap.pay(index)
 
 
-def test_abort_gives_every_leg_back(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_abort_gives_every_leg_back(chains: Chains) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.settle(0, ABORT)
@@ -153,9 +152,7 @@ def test_abort_gives_every_leg_back(chains: tuple[ContractEnv, ContractEnv]) -> 
         swap.prepare(1)
 
 
-def test_a_side_that_is_offline_for_a_day_loses_nothing(
-    chains: tuple[ContractEnv, ContractEnv],
-) -> None:
+def test_a_side_that_is_offline_for_a_day_loses_nothing(chains: Chains) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.prepare(1)
@@ -172,7 +169,7 @@ def test_a_side_that_is_offline_for_a_day_loses_nothing(
     assert swap.held() == [900, 1_100, 1_070, 930]
 
 
-def test_an_outcome_cannot_be_changed(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_an_outcome_cannot_be_changed(chains: Chains) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.settle(0, COMMIT)
@@ -183,17 +180,14 @@ def test_an_outcome_cannot_be_changed(chains: tuple[ContractEnv, ContractEnv]) -
         swap.settle(1, 3)
 
 
-def test_an_outcome_of_another_chain_flow_or_kind_is_refused(
-    chains: tuple[ContractEnv, ContractEnv],
-) -> None:
+def test_an_outcome_of_another_chain_flow_or_kind_is_refused(chains: Chains) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     here, there = chains
     fields = {"flow": swap.id, "outcome": ABORT, "late": 2}
     leaf = leaves.FLOW_OUTCOME.leaf(*there.place("Escrow"), **fields)
-    sealed = here.seal(leaf)
     with here.reverts("escrow: invalid Merkle proof"):
-        here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *fields.values())
+        here.call("Escrow", "settle", *here.proven(leaf), *fields.values())
     leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), **fields)
     sealed = here.seal(leaf)
     for wrong in ({"outcome": COMMIT}, {"flow": keccak(b"other flow")}, {"late": 0}):
@@ -219,9 +213,7 @@ def test_an_outcome_of_another_chain_flow_or_kind_is_refused(
     ],
     ids=lambda change: list(change)[-1],
 )
-def test_an_altered_leg_is_rejected(
-    chains: tuple[ContractEnv, ContractEnv], change: dict[str, Any]
-) -> None:
+def test_an_altered_leg_is_rejected(chains: Chains, change: dict[str, Any]) -> None:
     swap, here = make_swap(chains, deposit=2), chains[0]
     elsewhere = next(iter(change)) in ("payer", "chain", "escrow")
     with here.reverts(
@@ -230,7 +222,7 @@ def test_an_altered_leg_is_rejected(
         swap.enter("prepare", 0, replace(swap.legs[0], **change))
 
 
-def test_a_leg_outside_the_flow_is_rejected(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_a_leg_outside_the_flow_is_rejected(chains: Chains) -> None:
     swap, here = make_swap(chains), chains[0]
     own_leg, other_leg = swap.legs
     terms, root, path, _ = swap.flow.entry(0)
@@ -252,7 +244,7 @@ def test_a_leg_outside_the_flow_is_rejected(chains: tuple[ContractEnv, ContractE
         swap.prepare(0)
 
 
-def test_deadlines_are_enforced(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_deadlines_are_enforced(chains: Chains) -> None:
     swap, here = make_swap(chains, deposit=5), chains[0]
     with here.reverts("escrow: deadline too far ahead"):
         make_swap(chains, lock_s=86_401).prepare(0)
@@ -274,7 +266,7 @@ def test_deadlines_are_enforced(chains: tuple[ContractEnv, ContractEnv]) -> None
         make_swap(chains, began=swap.began).prepare(0)
 
 
-def test_a_deposit_needs_a_deposit_deadline(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_a_deposit_needs_a_deposit_deadline(chains: Chains) -> None:
     here = chains[0]
     leg = replace(make_swap(chains).legs[0], deposit=1)
     flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, here.now + 60), [leg])
@@ -282,7 +274,7 @@ def test_a_deposit_needs_a_deposit_deadline(chains: tuple[ContractEnv, ContractE
         here.call("Escrow", "prepare", *flow.entry(0), sender="alice")
 
 
-def test_deposits_come_back_after_a_commit(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_deposits_come_back_after_a_commit(chains: Chains) -> None:
     swap = make_swap(chains, deposit=5)
     swap.pledge(0)
     assert swap.held() == [995, 1_000, 1_000, 1_000]
@@ -300,9 +292,7 @@ def test_deposits_come_back_after_a_commit(chains: tuple[ContractEnv, ContractEn
     assert swap.held() == [900, 1_100, 1_070, 930]
 
 
-def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(
-    chains: tuple[ContractEnv, ContractEnv],
-) -> None:
+def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(chains: Chains) -> None:
     swap = make_swap(chains, deposit=5)
     for index in range(2):
         swap.pledge(index)
@@ -328,7 +318,7 @@ def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(
         swap.compensate(1, 0)
 
 
-def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_a_lost_deposit_is_shared_to_the_wei(chains: Chains) -> None:
     here = chains[0]
     payers = ("alice", "bob", "alice", "carol", "alice")
     here.call("DevToken", "mint", here.actor("carol"), 1_000)
@@ -343,8 +333,7 @@ def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[ContractEnv, Contract
         function = "pledge" if index == 1 else "prepare"
         here.call("Escrow", function, *flow.entry(index), sender=actor)
     leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), flow=flow.id, outcome=ABORT, late=2)
-    sealed = here.seal(leaf)
-    here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, ABORT, 2)
+    here.call("Escrow", "settle", *here.proven(leaf), flow.id, ABORT, 2)
     structs = [leg.struct for leg in flow.legs]
     shares = []
     for heir in (4, 0, 3, 2):
@@ -359,7 +348,7 @@ def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[ContractEnv, Contract
         here.call("Escrow", "compensate", terms.struct, structs[::-1], 1, 0)
 
 
-def test_a_leg_is_paid_into_a_margin_account(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_a_leg_is_paid_into_a_margin_account(chains: Chains) -> None:
     here = chains[0]
     account = account_id(here.actor("bob"))
     base = make_swap(chains).legs[0]
@@ -368,8 +357,7 @@ def test_a_leg_is_paid_into_a_margin_account(chains: tuple[ContractEnv, Contract
     margin_flow = Flow.of(NETWORK, terms, [leg])
     flow = here.call("Escrow", "prepare", *margin_flow.entry(0), sender="alice").value
     leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), flow=flow, outcome=COMMIT, late=0)
-    sealed = here.seal(leaf)
-    here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow, COMMIT, 0)
+    here.call("Escrow", "settle", *here.proven(leaf), flow, COMMIT, 0)
     here.call("Escrow", "pay", flow, leg.struct)
     assert here.call("Vault", "balance_of", account, here.at["DevToken"]).value == 100
     bad = replace(base, receiver=account)  # an account ID is not an address
@@ -378,9 +366,7 @@ def test_a_leg_is_paid_into_a_margin_account(chains: tuple[ContractEnv, Contract
         here.call("Escrow", "prepare", *entry, sender="alice")
 
 
-def test_the_escape_refunds_a_leg_if_no_outcome_arrives(
-    chains: tuple[ContractEnv, ContractEnv],
-) -> None:
+def test_the_escape_refunds_a_leg_if_no_outcome_arrives(chains: Chains) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     chains[0].mine(ESCAPE)
@@ -392,7 +378,7 @@ def test_the_escape_refunds_a_leg_if_no_outcome_arrives(
         swap.pay(0)
 
 
-def test_the_escape_gives_a_deposit_back_too(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_the_escape_gives_a_deposit_back_too(chains: Chains) -> None:
     swap = make_swap(chains, deposit=5)
     swap.pledge(0)
     with chains[0].reverts("escrow: delay not over"):
@@ -404,7 +390,7 @@ def test_the_escape_gives_a_deposit_back_too(chains: tuple[ContractEnv, Contract
         swap.escape(0)
 
 
-def test_ids_match_the_python_implementation(chains: tuple[ContractEnv, ContractEnv]) -> None:
+def test_ids_match_the_python_implementation(chains: Chains) -> None:
     swap, here = make_swap(chains, deposit=3), chains[0]
     leg = replace(swap.legs[1], vault=b"\x01" * 20, market=b"\x02" * 32)
     assert here.call("Escrow", "leg_hash", leg.struct).value == leg.hash
@@ -430,9 +416,7 @@ def lock(env: ContractEnv, token: str, amount: int) -> Flow:
     return flow
 
 
-def test_fee_on_transfer_and_reentrant_tokens_are_harmless(
-    chains: tuple[ContractEnv, ContractEnv],
-) -> None:
+def test_fee_on_transfer_and_reentrant_tokens_are_harmless(chains: Chains) -> None:
     env = chains[0]
     env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
     with env.reverts("escrow: token takes a fee"):
@@ -441,8 +425,7 @@ def test_fee_on_transfer_and_reentrant_tokens_are_harmless(
     locked = lock(env, "ReentrantToken", 10)
     flow, leg = locked.id, locked.legs[0]
     leaf = leaves.FLOW_OUTCOME.leaf(*env.place("Escrow"), flow=flow, outcome=COMMIT, late=0)
-    sealed = env.seal(leaf)
-    env.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow, COMMIT, 0)
+    env.call("Escrow", "settle", *env.proven(leaf), flow, COMMIT, 0)
     again = encode_call("Escrow", "pay", flow, leg.struct)
     env.call("ReentrantToken", "arm", env.at["Escrow"], again)
     env.call("Escrow", "pay", flow, leg.struct)

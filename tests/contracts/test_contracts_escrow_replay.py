@@ -88,11 +88,9 @@ def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[ContractEnv, Contrac
             with here.reverts("escrow: invalid Merkle proof"):
                 here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, outcome, 0)
     leaf = leaf_of(here, flow, epoch=EPOCH + 1)
-    sealed = here.seal(leaf, epoch=EPOCH + 1)
     with here.reverts("seal: not valid"):  # the old key for the new epoch
-        here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
-    sealed = here.seal(leaf, epoch=EPOCH + 1, key=NEXT)
-    here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
+        here.call("Escrow", "settle", *here.proven(leaf, epoch=EPOCH + 1), flow.id, COMMIT, 0)
+    here.call("Escrow", "settle", *here.proven(leaf, epoch=EPOCH + 1, key=NEXT), flow.id, COMMIT, 0)
 
 
 def test_a_seal_of_an_expired_epoch_settles_nothing(twins: tuple[ContractEnv, ContractEnv]) -> None:

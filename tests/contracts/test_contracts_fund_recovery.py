@@ -41,8 +41,7 @@ def queue_release(env: ContractEnv, receiver: str) -> bytes:
         "expiry": env.now + 10,
     }
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
-    sealed = env.seal(leaf)
-    receipt = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    receipt = env.call("Vault", "release", *env.proven(leaf), *fields.values())
     return bytes(env.events(receipt, "Vault", "Queued")[0]["leaf"])
 
 
@@ -83,8 +82,7 @@ def test_a_payer_cannot_cancel_a_queued_transfer(env: ContractEnv) -> None:
         "expiry": env.now + 10,
     }
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **debt)
-    sealed = env.seal(leaf)
-    env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *debt.values())
+    env.call("Vault", "transfer", *env.proven(leaf), *debt.values())
     with env.reverts("vault: cannot cancel a transfer"):
         env.call("Vault", "take_back", 0, leaf, sender="alice")
 

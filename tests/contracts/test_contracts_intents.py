@@ -103,8 +103,7 @@ def attest(chains: Chains, name: str, *words: bytes, **place: Any) -> tuple[Any,
     leaf = leaves.ATTESTATION_LEAF.leaf(
         NETWORK, EPOCH, where["chain"], where["contract"], event_hash=event
     )
-    sealed = origin.seal(leaf)
-    return sealed.seal, sealed.proof(leaf)
+    return origin.proven(leaf)
 
 
 def claim(chains: Chains, order_id: bytes, data: bytes, payee: bytes, **place: Any) -> None:
@@ -152,8 +151,7 @@ def test_only_the_attested_rebate_is_taken_from_the_input(chains: Chains) -> Non
     def attested(rebate: int) -> tuple[Any, ...]:
         event = filled_event(order_id, keccak(data), word(filler), rebate)
         place = (NETWORK, EPOCH, destination.chain, destination.at["Intents"])
-        sealed = origin.seal(leaf := leaves.ATTESTATION_LEAF.leaf(*place, event))
-        return sealed.seal, sealed.proof(leaf), order_id, filler
+        return *origin.proven(leaves.ATTESTATION_LEAF.leaf(*place, event)), order_id, filler
 
     for function, *rebate in (("claim",), ("claim_with_rebate", 0), ("claim_with_rebate", 9)):
         with origin.reverts("intents: invalid Merkle proof"):

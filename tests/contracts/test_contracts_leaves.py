@@ -39,8 +39,7 @@ def test_a_credit_leaf_is_consumed(env: ContractEnv) -> None:
     account = account_id(env.actor("trader"))
     fields: dict[str, Any] = {"account": account, "limit": 2**100, "nonce": 9, "expiry": 2**63}
     leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **fields)
-    sealed = env.seal(leaf)
-    used = env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields.values())
+    used = env.call("Perps", "apply_credit", *env.proven(leaf), *fields.values())
     assert env.events(used, "Perps", "LeafUsed") == [{"leaf": leaf}]
 
 
@@ -57,8 +56,7 @@ def test_a_release_leaf_is_consumed(env: ContractEnv) -> None:
         "expiry": env.now,
     }
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
-    sealed = env.seal(leaf)
-    used = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    used = env.call("Vault", "release", *env.proven(leaf), *fields.values())
     assert env.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
 
 
@@ -73,8 +71,7 @@ def test_a_transfer_leaf_is_consumed(env: ContractEnv) -> None:
         "expiry": env.now,
     }
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **fields)
-    sealed = env.seal(leaf)
-    used = env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
+    used = env.call("Vault", "transfer", *env.proven(leaf), *fields.values())
     assert env.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
 
 

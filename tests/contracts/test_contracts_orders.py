@@ -4,6 +4,7 @@ import pytest
 
 from keeper.chain.index.audit import PERPS_HOLDINGS, PERPS_MARKET_INDEX, PERPS_REALISED
 from keeper.chain.storage import vyper_slot
+from tests.contracts.test_contracts_perps import realised
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -21,10 +22,6 @@ from tests.support.contracts import (
 )
 
 FEE = 100_000
-
-
-def realised(env: ContractEnv, actor: str) -> int:
-    return int(env.call("Perps", "realised", account_id(env.actor(actor))).value)
 
 
 def order(env: ContractEnv, actor: str, size: int, *, closes: bool = False, limit: int = 0) -> None:

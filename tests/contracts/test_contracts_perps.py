@@ -32,7 +32,7 @@ from tests.support.contracts import (
 )
 
 UNIT = 10 ** (8 + 2)
-IM, MM, FEE, BONUS = 100_000, 50_000, 500, 25_000
+FEE = 500
 FUNDING_A_DAY, SKEW_SCALE = 10_000, 1_000 * E8
 DAY = 86_400
 
@@ -46,22 +46,9 @@ def position(env: ContractEnv, actor: str, market: bytes = ETH_USD) -> tuple[int
     return (values[0], values[1], values[2])
 
 
-def increase(
-    env: ContractEnv, actor: str, size: int, limit: int = 0, market: bytes = ETH_USD
-) -> Receipt:
-    return trade(env, actor, size, market, limit=limit)
-
-
-def reduce(
-    env: ContractEnv, actor: str, size: int, limit: int = 0, market: bytes = ETH_USD
-) -> Receipt:
-    return close(env, actor, size, market, limit=limit)
-
-
 def apply_credit(env: ContractEnv, **fields: Any) -> Receipt:
     leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **fields)
-    sealed = env.seal(leaf)
-    return env.call(*("Perps", "apply_credit", sealed.seal, sealed.proof(leaf)), *fields.values())
+    return env.call(*("Perps", "apply_credit", *env.proven(leaf)), *fields.values())
 
 
 @pytest.mark.parametrize(
@@ -93,60 +80,60 @@ def test_invalid_markets_are_rejected_at_deployment(
 
 def test_without_credit_nothing_opens(env: ContractEnv) -> None:
     with env.reverts("perps: credit expired"):
-        increase(env, "trader", E8)
+        trade(env, "trader", E8)
 
 
 def test_credit_is_the_limit_of_initial_margin_and_fee(env: ContractEnv) -> None:
     # ten ETH at 2,000 need 2,000 of margin, and the fee of 10 is lost credit
     give_credit(env, "trader", 2_010 * USD - 1)
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", 10 * E8)
+        trade(env, "trader", 10 * E8)
     give_credit(env, "trader", 2_010 * USD)
-    increase(env, "trader", 10 * E8)
+    trade(env, "trader", 10 * E8)
     assert position(env, "trader") == (10 * E8, -20_000 * USD, 0)
     assert realised(env, "trader") == -10 * USD
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", 1)
+        trade(env, "trader", 1)
 
 
 def test_margin_counts_every_market(env: ContractEnv) -> None:
     give_credit(env, "trader", 2_000 * USD)
-    increase(env, "trader", 5 * E8)
+    trade(env, "trader", 5 * E8)
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", E8 // 5, market=BTC_USD)
-    increase(env, "trader", -E8 // 10, market=BTC_USD)
+        trade(env, "trader", E8 // 5, market=BTC_USD)
+    trade(env, "trader", -E8 // 10, market=BTC_USD)
     imr, mmr, _ = env.call("Perps", "exposure", account_id(env.actor("trader"))).value
     assert (imr, mmr) == (1_600 * USD, 800 * USD)
 
 
 def test_local_losses_use_up_credit(env: ContractEnv) -> None:
     give_credit(env, "trader", 2_000 * USD)
-    increase(env, "trader", 5 * E8)
+    trade(env, "trader", 5 * E8)
     set_price(env, "ETH", 1_800)
     # 900 margin + 1,000 unrealised loss + 5 of fees leave 95: half a unit needs 90 and 0.45
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", 6 * E8 // 10)
-    increase(env, "trader", E8 // 2)
+        trade(env, "trader", 6 * E8 // 10)
+    trade(env, "trader", E8 // 2)
     # realising the loss does not free the credit it took
-    reduce(env, "trader", 5 * E8 + E8 // 2)
+    close(env, "trader", 5 * E8 + E8 // 2)
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", 6 * E8)
+        trade(env, "trader", 6 * E8)
     # until the keepers, who know the loss, grant a newer request
     give_credit(env, "trader", 2_000 * USD)
-    increase(env, "trader", 6 * E8)
+    trade(env, "trader", 6 * E8)
 
 
 def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(env: ContractEnv) -> None:
     give_credit(env, "trader", 1_100 * USD)
-    increase(env, "trader", 5 * E8)
+    trade(env, "trader", 5 * E8)
     account = account_id(env.actor("trader"))
     env.call("Perps", "request_credit", 0, 1_100 * USD, sender="trader")
     set_price(env, "ETH", 1_900)
-    reduce(env, "trader", 5 * E8)
+    close(env, "trader", 5 * E8)
     apply_credit(env, account=account, limit=1_100 * USD, nonce=2, expiry=NEVER)
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", 5 * E8)
-    increase(env, "trader", 3 * E8)
+        trade(env, "trader", 5 * E8)
+    trade(env, "trader", 3 * E8)
 
 
 def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
@@ -158,7 +145,7 @@ def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
     fill(env, "trader")  # it was placed in time
     with env.reverts("perps: credit expired"):
         env.call(*order, sender="trader")
-    reduce(env, "trader", E8)
+    close(env, "trader", E8)
     account = account_id(env.actor("trader"))
     fields: dict[str, Any] = {"account": account, "limit": 9, "nonce": 1, "expiry": NEVER}
     with env.reverts("perps: decision used"):
@@ -177,36 +164,36 @@ def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
 def test_credit_is_lowered_by_the_owner_alone(env: ContractEnv) -> None:
     expiry = env.now + 3_600
     give_credit(env, "trader", 2_000 * USD, expiry=expiry)
-    increase(env, "trader", E8)
+    trade(env, "trader", E8)
     with env.reverts("perps: limit is not lower"):
         env.call("Perps", "lower_credit", 0, 2_000 * USD, sender="trader")
     lowered = env.call("Perps", "lower_credit", 0, USD, sender="trader")  # 201 are in use
     (event,) = env.events(lowered, "Perps", "CreditSet")
     assert (event["limit"], event["nonce"], event["expiry"]) == (USD, 1, expiry)
     with env.reverts("perps: above the credit"):
-        increase(env, "trader", 1)
-    reduce(env, "trader", E8)
+        trade(env, "trader", 1)
+    close(env, "trader", E8)
 
 
 def test_a_position_cannot_be_flipped_or_reduced_below_zero(env: ContractEnv) -> None:
     give_credit(env, "trader", 50_000 * USD)
-    increase(env, "trader", E8)
+    trade(env, "trader", E8)
     with env.reverts("perps: reduce first"):
-        increase(env, "trader", -1)
+        trade(env, "trader", -1)
     with env.reverts("perps: size exceeds position"):
-        reduce(env, "trader", E8 + 1)
-    for change in (increase, reduce):
+        close(env, "trader", E8 + 1)
+    for change in (trade, close):
         with env.reverts("perps: zero size"):
             change(env, "trader", 0)
     with env.reverts("perps: unknown market"):
-        increase(env, "trader", 1, market=keccak(b"no market"))
+        trade(env, "trader", 1, market=keccak(b"no market"))
 
 
 def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(env: ContractEnv) -> None:
     give_credit(env, "trader", 50_000 * USD)
-    increase(env, "trader", 10 * E8)
+    trade(env, "trader", 10 * E8)
     set_price(env, "ETH", 2_100)
-    reduce(env, "trader", 4 * E8)
+    close(env, "trader", 4 * E8)
     index = env.call("Perps", "funding_index", ETH_USD).value  # two seconds of it
     funding = ceil_div(10 * E8 * index, 10**12)
     part = ceil_div((20_000 * USD + funding) * 4, 10)
@@ -215,7 +202,7 @@ def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(env: Contract
     assert realised(env, "share 1") == (10 * USD + 4_200_000) * MEMBER_FEE_PERCENT // 100
     assert position(env, "trader") == (6 * E8, part - 20_000 * USD - funding, index)
     set_price(env, "ETH", 1_900)
-    reduce(env, "trader", 6 * E8)
+    close(env, "trader", 6 * E8)
     assert position(env, "trader") == (0, 0, 0)
     assert sum(realised(env, actor) for actor in ("trader", "house", "share 1")) == 0
     assert not env.call("Perps", "credit", account_id(env.actor("trader"))).value[3]
@@ -237,10 +224,10 @@ def test_a_bad_price_stops_trading(
     give_credit(env, "trader", 50_000 * USD)
     env.call(*("ETH feed", "set_answer_at", answer, env.now - age), sender="deployer")
     if reason is None:
-        increase(env, "trader", E8)
+        trade(env, "trader", E8)
         return
     with env.reverts(reason):
-        increase(env, "trader", E8)
+        trade(env, "trader", E8)
 
 
 @pytest.mark.usefixtures("py_evm")
@@ -257,7 +244,7 @@ def test_only_awards_liquidates_by_certificate(env: ContractEnv) -> None:
 def make_liquidatable(env: ContractEnv) -> bytes:
     """Open ten ETH within a credit of 2,500 and let the price fall to 1,800."""
     give_credit(env, "trader", 2_500 * USD)
-    increase(env, "trader", 10 * E8)
+    trade(env, "trader", 10 * E8)
     lose_keepers(env)
     env.mine()
     set_price(env, "ETH", 1_800)
@@ -329,7 +316,7 @@ def test_an_old_flag_goes_stale(env: ContractEnv) -> None:
 def test_the_owner_may_reduce_while_flagged(env: ContractEnv) -> None:
     account = make_liquidatable(env)
     env.call("Perps", "flag", account)
-    reduce(env, "trader", E8)
+    close(env, "trader", E8)
     env.mine(20)
     liquidate_public(env, account, E8)
     assert position(env, "trader")[0] == 8 * E8
@@ -379,7 +366,7 @@ def next_index(index: int, skew: int, price: int, seconds: int) -> int:
 
 def test_the_crowded_side_pays_funding(env: ContractEnv) -> None:
     give_credit(env, "trader", 10**6 * USD)
-    increase(env, "trader", 500 * E8)
+    trade(env, "trader", 500 * E8)
     env.mine(1, DAY)
     set_price(env, "ETH", 2_000)
     index = next_index(0, 500 * E8, 2_000 * E8, DAY)
@@ -415,13 +402,13 @@ def test_random_trading_matches_python_exactly_and_sums_to_zero(
             size = rng.choice([abs(book.size), rng.randrange(1, abs(book.size) + 1)])
             skew -= size if book.size > 0 else -size
             pnl = book.reduce(size, price, index)
-            reduce(env, actor, size)
+            close(env, actor, size)
         else:
             size = rng.randrange(1, 10 ** rng.randrange(1, 12))
             size = -size if book.size < 0 or (not book.size and rng.random() < 0.5) else size
             skew += size
             pnl = book.increase(size, price, index)
-            increase(env, actor, size)
+            trade(env, actor, size)
         totals[actor] += pnl
         fee = ceil_div(ceil_div(abs(size) * price, UNIT) * FEE, 10**6)
         totals["share 1"] += fee * MEMBER_FEE_PERCENT // 100

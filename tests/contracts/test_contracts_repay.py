@@ -303,8 +303,7 @@ def in_escrow(bank: ContractEnv, token: str, amount: int, deposit: int) -> Calla
     bank.call("Escrow", "prepare", *flow.entry(0), sender="payer")
     place = bank.place("Escrow")
     leaf = leaves.FLOW_OUTCOME.leaf(*place, flow=flow.id, outcome=1, late=0)
-    sealed = bank.seal(leaf)
-    bank.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, 1, 0)
+    bank.call("Escrow", "settle", *bank.proven(leaf), flow.id, 1, 0)
     return partial(bank.call, "Escrow", "pay", flow.id, flow.legs[0].struct)
 
 

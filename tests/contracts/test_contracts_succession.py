@@ -158,8 +158,7 @@ class History:
         to: str | None,
     ) -> None:
         leaf = kind.leaf(*self.env.place("Vault"), **fields)
-        sealed = self.env.seal(leaf)
-        receipt = self.env.call("Vault", call, sealed.seal, sealed.proof(leaf), *fields.values())
+        receipt = self.env.call("Vault", call, *self.env.proven(leaf), *fields.values())
         if self.env.events(receipt, "Vault", "Queued"):
             amount = fields["amount"]
             assert isinstance(amount, int)

@@ -51,8 +51,7 @@ def request(env: ContractEnv, who: str, amount: int, to: str = "payee") -> dict[
 
 def release(env: ContractEnv, fields: dict[str, Any], **sealing: Any) -> Receipt:
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
-    sealed = env.seal(leaf, **sealing)
-    return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    return env.call("Vault", "release", *env.proven(leaf, **sealing), *fields.values())
 
 
 def transfer_fields(
@@ -70,8 +69,7 @@ def transfer_fields(
 
 def transfer(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **fields)
-    sealed = env.seal(leaf)
-    return env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
+    return env.call("Vault", "transfer", *env.proven(leaf), *fields.values())
 
 
 def test_a_deposit_is_credited_and_names_its_owner(env: ContractEnv) -> None:
@@ -174,13 +172,11 @@ def test_a_leaf_of_another_domain_or_type_is_refused(env: ContractEnv) -> None:
         (network, epoch, chain, env.at["Perps"]),
     ):
         leaf = leaves.TRANSFER_LEAF.leaf(*place, **fields)
-        sealed = env.seal(leaf)
         with env.reverts("vault: invalid Merkle proof"):
-            env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
+            env.call("Vault", "transfer", *env.proven(leaf), *fields.values())
     wrong = leaves.ATTESTATION_LEAF.leaf(*env.place("Vault"), event_hash=keccak(b"x"))
-    sealed = env.seal(wrong)
     with env.reverts("vault: invalid Merkle proof"):
-        env.call("Vault", "transfer", sealed.seal, sealed.proof(wrong), *fields.values())
+        env.call("Vault", "transfer", *env.proven(wrong), *fields.values())
 
 
 def test_a_big_release_waits_and_can_be_stopped(env: ContractEnv) -> None:
@@ -194,12 +190,10 @@ def test_a_big_release_waits_and_can_be_stopped(env: ContractEnv) -> None:
     with env.reverts("vault: delay not over"):
         env.call("Vault", "finish", leaf)
     wrong = env.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
-    sealed = env.seal(wrong)
     with env.reverts("vault: invalid Merkle proof"):
-        env.call("Vault", "stop", sealed.seal, sealed.proof(wrong), leaf)
+        env.call("Vault", "stop", *env.proven(wrong), leaf)
     attested = env.attest("Vault", "Stop(bytes32 leaf)", leaf)
-    sealed = env.seal(attested)
-    env.call("Vault", "stop", sealed.seal, sealed.proof(attested), leaf)
+    env.call("Vault", "stop", *env.proven(attested), leaf)
     assert balance(env, "alice") == 2 * BIG
     env.mine(50)
     with env.reverts("vault: nothing queued"):
@@ -228,8 +222,7 @@ def test_a_chain_halt_still_leaves_time_to_stop_a_queued_release(env: ContractEn
     with env.reverts("vault: delay not over"):
         env.call("Vault", "finish", first["leaf"])
     attested = env.attest("Vault", "Stop(bytes32 leaf)", first["leaf"])
-    sealed = env.seal(attested)
-    env.call("Vault", "stop", sealed.seal, sealed.proof(attested), first["leaf"])
+    env.call("Vault", "stop", *env.proven(attested), first["leaf"])
     assert balance(env, "alice") == 2 * BIG
 
 
@@ -300,8 +293,7 @@ def test_exit_evidence_applies_only_to_the_exit_that_it_names(env: ContractEnv) 
     def challenge(place: int, venue: bytes, **fields: int) -> None:
         values: dict[str, Any] = {"account": account, "limit": 1, "nonce": 0, "expiry": 0} | fields
         leaf = leaves.CREDIT_LEAF.leaf(network, epoch, place, venue, **values)
-        sealed = env.seal(leaf)
-        call = ("Vault", "challenge_exit", sealed.seal, sealed.proof(leaf), place, venue)
+        call = ("Vault", "challenge_exit", *env.proven(leaf), place, venue)
         env.call(*call, *values.values())
 
     with env.reverts("vault: no exit under way"):

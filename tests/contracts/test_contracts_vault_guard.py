@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from keeper.contracts import leaves
 from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.parameters import Parameters
+from tests.contracts import test_contracts_vault as vault
+from tests.contracts.test_contracts_vault import balance, release
 from tests.support.breaker_votes import govern
 from tests.support.contracts import (
     BREAKER_STEPS,
@@ -19,7 +20,6 @@ from tests.support.contracts import (
     NEVER,
     USD,
     ContractEnv,
-    Receipt,
     Reverted,
     account_id,
     fund,
@@ -70,30 +70,8 @@ def recorded_balance(env: ContractEnv) -> int:
     return int(state[5])
 
 
-def balance(env: ContractEnv, who: str) -> int:
-    account = account_id(env.actor(who))
-    return int(env.call("Vault", "balance_of", account, env.at["DevToken"]).value)
-
-
 def request(env: ContractEnv, who: str, amount: int) -> dict[str, Any]:
-    """Request a withdrawal; return the Release fields that would serve it."""
-    token, payee = env.at["DevToken"], env.actor("payee")
-    receipt = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
-    (event,) = env.events(receipt, "Vault", "WithdrawRequested")
-    return {
-        "account": account_id(env.actor(who)),
-        "token": token,
-        "amount": amount,
-        "to": payee,
-        "nonce": event["nonce"],
-        "expiry": NEVER,
-    }
-
-
-def release(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
-    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
-    sealed = env.seal(leaf)
-    return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    return vault.request(env, who, amount) | {"expiry": NEVER}
 
 
 def withdraw(env: ContractEnv, amount: int, who: str = "trader") -> None:

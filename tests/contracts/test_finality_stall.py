@@ -48,9 +48,7 @@ def test_a_finality_stall_does_not_open_public_liquidation(monkeypatch, version)
     clearing.fund(net, alice, 1_000_000 * USD)
     clearing.fund(net, pool_account(net.network, net.chain), 1_000_000 * USD)
     net.call("Perps", "request_credit", 0, 10_500 * USD, sender="alice")
-    for _ in range(8):
-        for decision in net.view().decisions:
-            net.bring(decision)
+    net.run(8)
     contracts.trade(env, "alice", 100 * E8, call=net.call)
     net.view()
     table = net.table
@@ -83,8 +81,7 @@ def test_a_finality_stall_does_not_open_public_liquidation(monkeypatch, version)
 def test_a_heartbeat_needs_a_seal_and_lasts_two_hours_at_most(env):
     def beat(until, sealed_until=None):
         leaf = HEARTBEAT_LEAF.leaf(*env.place("Awards"), sealed_until or until)
-        sealed = env.seal(leaf)
-        env.call("Awards", "heartbeat", sealed.seal, sealed.proof(leaf), until)
+        env.call("Awards", "heartbeat", *env.proven(leaf), until)
 
     until = env.now + 3_600
     with env.reverts("awards: invalid Merkle proof"):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -89,8 +90,9 @@ class Flow:
     def pledge(self, index: int) -> None:
         self._enter("pledge", index)
 
-    def prepare(self, index: int) -> None:
-        self._enter("prepare", index)
+    def prepare(self, *indices: int) -> None:
+        for index in indices:
+            self._enter("prepare", index)
 
     def outcome(self, at: int) -> int:
         return int(self.net.envs[at].call("Escrow", "outcome", self.id).value)
@@ -151,41 +153,22 @@ class Flow:
 def steps(flow: Flow) -> list[Callable[[], None]]:
     """Return every step of a successful flow, including those of keepers and relayers."""
 
-    def pledged(index: int) -> Callable[[], None]:
-        def step() -> None:
-            flow.pledge(index)
-            flow.net.settle_down()
+    def settled(act: Callable[[int], None], index: int) -> None:
+        act(index)
+        flow.net.settle_down()
 
-        return step
-
-    def bring(at: int) -> Callable[[], None]:
-        chain = flow.net.spec.chains[at].id
-
-        def step() -> None:
-            for decision in flow.net.outstanding():
-                if decision.chain == chain:
-                    flow.net.bring(decision)
-            flow.net.settle_down()
-
-        return step
-
-    def locked(index: int) -> Callable[[], None]:
-        def step() -> None:
-            flow.prepare(index)
-            flow.net.settle_down()
-
-        return step
-
-    def paid(index: int) -> Callable[[], None]:
-        return lambda: flow.pay(index)
+    def bring(at: int) -> None:
+        for decision in flow.net.outstanding():
+            if decision.chain == flow.net.spec.chains[at].id:
+                flow.net.bring(decision)
 
     legs = range(len(flow.legs))
     return [
-        *(pledged(index) for index in legs if flow.deposit),
-        *(locked(index) for index in legs),
-        *(bring(at) for at in flow.chains),
-        *(paid(index) for index in legs),
-        *(paid(index) for index in legs if flow.deposit),
+        *(partial(settled, flow.pledge, index) for index in legs if flow.deposit),
+        *(partial(settled, flow.prepare, index) for index in legs),
+        *(partial(settled, bring, at) for at in flow.chains),
+        *(partial(flow.pay, index) for index in legs),
+        *(partial(flow.pay, index) for index in legs if flow.deposit),
     ]
 
 
@@ -241,8 +224,7 @@ def test_a_day_long_stall_at_any_step_never_splits_a_flow(
 
 def test_an_unlocked_leg_aborts_the_others(net: Net) -> None:
     flow = Flow(net, FOUR)
-    for index in (0, 1, 3):
-        flow.prepare(index)
+    flow.prepare(0, 1, 3)
     net.settle_down()
     assert net.decided == []
     net.mine(LOCK_S)
@@ -325,8 +307,7 @@ def forged(net: Net, decision: Decision, outcome: int) -> Decision:
 
 def committed(net: Net) -> tuple[Flow, list[Decision]]:
     flow = Flow(net, TWO)
-    flow.prepare(0)
-    flow.prepare(1)
+    flow.prepare(0, 1)
     net.settle_down()
     return flow, list(net.outstanding())
 
@@ -359,8 +340,7 @@ def test_a_certificate_is_for_one_epoch(net: Net) -> None:
 
 def test_a_flow_of_another_epoch_never_commits(net: Net) -> None:
     flow = Flow(net, TWO, epoch=EPOCH + 1)
-    flow.prepare(0)
-    flow.prepare(1)
+    flow.prepare(0, 1)
     flow.finish()
     assert flow.result() == {"back"}
 
@@ -368,8 +348,7 @@ def test_a_flow_of_another_epoch_never_commits(net: Net) -> None:
 def test_a_flow_opened_while_the_committee_changes_commits(net: Net) -> None:
     net.epoch = EPOCH + 1
     flow = Flow(net, TWO)
-    flow.prepare(0)
-    flow.prepare(1)
+    flow.prepare(0, 1)
     net.settle_down()
     assert {decision.fields[1] for decision in net.decided} == {COMMIT}
 
@@ -432,8 +411,7 @@ def test_a_flow_with_a_leg_on_a_cursed_chain_does_not_commit(net: Net) -> None:
 def test_a_flow_commits_when_governance_lifts_a_curse_in_time(net: Net) -> None:
     flow = Flow(net, TWO)
     net.curse(1)
-    for index in range(2):
-        flow.prepare(index)
+    flow.prepare(0, 1)
     net.settle_down()
     assert net.decided == []
     net.curse(1, BreakerLevel.CLOSED)
@@ -459,8 +437,7 @@ def test_a_flow_does_not_commit_when_its_escape_is_near(
     with rolled_back(deployed):
         net = Net(deployed)
         flow = Flow(net, TWO)
-        flow.prepare(0)
-        flow.prepare(1)
+        flow.prepare(0, 1)
         for _ in range(days):
             net.day()
         flow.finish()
@@ -472,8 +449,7 @@ def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> Non
     for spam_flow in junk:
         spam_flow.prepare(0)
     flow = Flow(net, TWO)
-    flow.prepare(0)
-    flow.prepare(1)
+    flow.prepare(0, 1)
     flow.finish()
     assert flow.outcome(0) == flow.outcome(1) == COMMIT
     assert FlowState.decode(net.snapshot.state.rules["flow"]).rows == ()
@@ -494,8 +470,7 @@ def test_aborts_never_crowd_out_a_commit(net: Net, monkeypatch: pytest.MonkeyPat
     rows = FlowState.decode(net.snapshot.state.rules["flow"]).rows
     assert [row.outcome for row in rows] == [ABORT] * 2  # at most half of the capacity
     flow = Flow(net, TWO)
-    flow.prepare(0)
-    flow.prepare(1)
+    flow.prepare(0, 1)
     net.settle_down()
     decisions = {d.fields[0]: d.fields[1] for d in net.decided}
     assert decisions[flow.id] == COMMIT
@@ -522,8 +497,7 @@ def test_a_late_lock_cannot_be_made_by_pledging_late(net: Net) -> None:
 
 def test_locking_with_the_deposit_needs_no_separate_pledge(net: Net) -> None:
     flow = Flow(net, TWO, deposit=10)
-    flow.prepare(0)
-    flow.prepare(1)
+    flow.prepare(0, 1)
     flow.finish()
     assert flow.result() == {"paid"}
 

@@ -89,8 +89,7 @@ def test_both_sides_are_opened_together(net: Net) -> None:
 
 def forge(net: Net, at: int, kind: leaves.LeafKind, name: str, call: str, *fields: Any) -> None:
     leaf = kind.leaf(*net.envs[at].place(name), *fields)
-    sealed = net.envs[at].seal(leaf)
-    net.send(at, name, call, sealed.seal, sealed.proof(leaf), *fields, sender="alice")
+    net.send(at, name, call, *net.envs[at].proven(leaf), *fields, sender="alice")
 
 
 @pytest.mark.parametrize("forged", ["credit", "outcome"])

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import pytest
@@ -152,27 +153,17 @@ def pair(net: Net) -> Deal:
 
 
 def steps(deal: Deal) -> list[Callable[[], None]]:
-    def bring(at: int) -> Callable[[], None]:
-        def step() -> None:
-            for decision in deal.net.outstanding():
-                if decision.chain == FIRST + at:
-                    deal.net.bring(decision)
-            deal.net.settle_down()
+    def bring(at: int) -> None:
+        for decision in deal.net.outstanding():
+            if decision.chain == FIRST + at:
+                deal.net.bring(decision)
+        deal.net.settle_down()
 
-        return step
+    def lock(index: int) -> None:
+        deal.enter(index)
+        deal.net.settle_down()
 
-    def locked(index: int) -> Callable[[], None]:
-        def step() -> None:
-            deal.enter(index)
-            deal.net.settle_down()
-
-        return step
-
-    return [
-        *(locked(index) for index in range(3)),
-        *(bring(at) for at in range(3)),
-        *((lambda at=index: deal.pay(at)) for index in range(3)),
-    ]
+    return [partial(step, index) for step in (lock, bring, deal.pay) for index in range(3)]
 
 
 def refresh_prices(net: Net) -> None:
@@ -379,11 +370,7 @@ def test_a_reduction_without_a_price_waits_for_one(net: Net) -> None:
 def test_a_leg_at_an_unregistered_venue_aborts_the_flow(net: Net) -> None:
     """A fake venue could report a position and never reduce it."""
     env = net.envs[0]
-    fake = env.deploy(
-        "Perps",
-        *perps_args(env),
-        alias="Fake",
-    )
+    fake = env.deploy("Perps", *perps_args(env), alias="Fake")
     real, env.at["Perps"] = env.at["Perps"], fake
     back_house(env)
     give_credit(env, "alice", 100_000 * USD)

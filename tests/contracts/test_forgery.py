@@ -35,8 +35,7 @@ def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -
         "expiry": env.now + 99,
     }
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
-    sealed = env.seal(leaf)
-    net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move.values())
+    net.call("Vault", "transfer", *env.proven(leaf), *move.values())
 
 
 @pytest.fixture
@@ -94,8 +93,7 @@ def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
     net.call("Vault", "request_withdraw", 0, *request, sender="thief")
     out = (thief, *request, 1, env.now + 99)
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), *out)
-    sealed = env.seal(leaf)
-    net.call("Vault", "release", sealed.seal, sealed.proof(leaf), *out)
+    net.call("Vault", "release", *env.proven(leaf), *out)
     net.settle()
     assert net.balance(insurance) == 1_000 * USD
     env.mine(1, 3_600)
@@ -112,8 +110,7 @@ def test_releases_are_paused_for_an_account_with_a_forged_credit(net: Net) -> No
         "expiry": env.now + 2,
     }
     leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
-    sealed = env.seal(leaf)
-    net.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *credit.values())
+    net.call("Perps", "apply_credit", *env.proven(leaf), *credit.values())
     env.mine(5)
     token, to = env.at["DevToken"], env.actor("rich")
     for who in ("rich", "friend"):
@@ -132,8 +129,7 @@ def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     net.call("Vault", "request_withdraw", 0, token, 5 * USD, to, sender="rich")
     net.call("Perps", "request_credit", 0, 100 * USD, sender="friend")
     decisions = net.view().decisions
-    for _ in range(3):
-        net.view()
+    net.pass_views(3)
     for decision in decisions:
         net.bring(decision)
     for _ in range(3):
@@ -146,8 +142,7 @@ def seal_award_of_version_6(env: ContractEnv, **changes: Any) -> tuple[Any, ...]
     fields = award_fields(env, **changes)
     del fields["position"], fields["mark"]
     leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards"), **fields)
-    sealed = env.seal(leaf)
-    return leaf, sealed.seal, sealed.proof(leaf), award_tuple(fields)
+    return leaf, *env.proven(leaf), award_tuple(fields)
 
 
 def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
@@ -155,9 +150,7 @@ def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
     env, alice = net.env, account_id(net.env.actor("alice"))
     fund(net, alice, 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
-    for _ in range(3):  # including the pool's credit
-        for decision in net.view().decisions:
-            net.bring(decision)
+    net.run(3)  # including the pool's credit
     trade(env, "alice", 4 * E8, call=net.call)
     net.settle()
     assert net.thefts == ()

@@ -41,10 +41,7 @@ def net(deployed):
 
 
 def run(net):
-    for _ in range(12):
-        for decision in net.view().decisions:
-            if decision.kind in ("Transfer", "Credit", "Revocation"):
-                net.bring(decision)
+    net.run(12, ["Transfer", "Credit", "Revocation"])
 
 
 def queued(net):
@@ -70,8 +67,7 @@ def test_a_revocation_cancels_a_queued_transfer_without_a_veto(net):
 @pytest.mark.parametrize("views", [0, 3])
 def test_a_queued_transfer_that_finishes_before_the_revocation_is_paid_back(net, views):
     forge(net, RICH, THIEF, LARGE)
-    for _ in range(views):
-        net.view()
+    net.pass_views(views)
     finish_all(net)
     assert net.balance(THIEF) == LARGE
     assert net.view().margins[RICH].equity > LARGE * 9 // 10

@@ -137,9 +137,8 @@ def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: Contra
         (network, epoch, chain, breaker.at["Vault"]),
     ):
         leaf = leaves.BREAKER_CHANGE.leaf(*place, **fields)  # type: ignore[arg-type]  # the values are those of the parameters
-        sealed = breaker.seal(leaf)
         with breaker.reverts("breaker: invalid Merkle proof"):
-            breaker.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
+            breaker.call("Breaker", "change", *breaker.proven(leaf), *fields.values())
 
 
 def test_a_curse_is_lifted_by_a_quorum_only(breaker: ContractEnv) -> None:

@@ -52,9 +52,8 @@ def test_losses_that_a_credit_does_not_name_use_it_up_despite_gains(env, seen, n
 def test_a_caller_cannot_raise_the_losses_that_a_credit_names(env, kind):
     credit = (account_id(env.actor("trader")), USD, 1, NEVER)
     leaf = kind.leaf(*env.place("Perps"), *(*credit, 5)[: len(kind.types)])
-    sealed = env.seal(leaf)
     with env.reverts("perps: invalid Merkle proof"):
-        env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *credit, 6)
+        env.call("Perps", "apply_credit", *env.proven(leaf), *credit, 6)
 
 
 @pytest.mark.parametrize("side", [1, -1])

@@ -101,8 +101,7 @@ class LimitedVault:
         nonce = env.call("Vault", "request_nonce", account).value
         fields = account, self.token, amount, to, nonce, NEVER
         leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), *fields)
-        sealed = env.seal(leaf)
-        receipt = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields)
+        receipt = env.call("Vault", "release", *env.proven(leaf), *fields)
         return leaf if env.events(receipt, "Vault", "Queued") else None
 
     def refuses(self, owner: str, amount: int) -> bool:

@@ -384,15 +384,19 @@ async def test_5_a_port_in_use_is_refused() -> None:
             await again.run()
 
 
-async def test_6_frames_of_two_senders_do_not_interleave(nursery) -> None:
-    ports = free_ports(2)
-    addresses = [f"/ip4/127.0.0.1/tcp/{port}" for port in ports]
+async def linked_pair(nursery: trio.Nursery) -> list[Libp2pNetwork]:
+    addresses = [f"/ip4/127.0.0.1/tcp/{port}" for port in free_ports(2)]
     known = (f"{addresses[0]}/p2p/{peer_id_text(id_of(0))}",)
     nodes = [Libp2pNetwork(seed_of(i), addresses[i], known if i else ()) for i in range(2)]
     for node in nodes:
         node.set_roles(ids(0, 1), frozenset())
         await nursery.start(node.run)
     await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
+    return nodes
+
+
+async def test_6_frames_of_two_senders_do_not_interleave(nursery) -> None:
+    nodes = await linked_pair(nursery)
 
     async def say(letter: bytes) -> None:
         for _ in range(8):
@@ -429,14 +433,7 @@ async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
 
 
 async def test_9_a_burst_of_gossip_arrives_whole(nursery) -> None:
-    ports = free_ports(2)
-    addresses = [f"/ip4/127.0.0.1/tcp/{port}" for port in ports]
-    known = (f"{addresses[0]}/p2p/{peer_id_text(id_of(0))}",)
-    nodes = [Libp2pNetwork(seed_of(i), addresses[i], known if i else ()) for i in range(2)]
-    for node in nodes:
-        node.set_roles(ids(0, 1), frozenset())
-        await nursery.start(node.run)
-    await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
+    nodes = await linked_pair(nursery)
     await gossiping(nodes[1], nodes[0])
     for number in range(200):
         nodes[1].publish(Topic.BIDS, number.to_bytes(2, "big"))

@@ -31,15 +31,14 @@ def mined(env, payments):
 
 @pytest.mark.parametrize("rotates", [0, 1])
 def test_change_that_is_mined_after_a_new_key_counts(rotates):
-    counts = 1
     env = opened()
     env.coins.asked = [WithdrawalRequest(ALICE, COIN, PAYEE, 1)]
     while not env.coins.waiting:
         env.views(1)
     env.coins.asked = [NewKey(2, KEYS[1])] * rotates
     env.views(1)
-    assert (env.balance_of(ALICE) > 198 * COIN) == counts
-    assert env.snapshot.margins[ALICE].healthy == counts
+    assert env.balance_of(ALICE) > 198 * COIN
+    assert env.snapshot.margins[ALICE].healthy
 
 
 def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full():
@@ -104,6 +103,12 @@ def test_each_payment_in_flight_has_its_own_fee_reserve():
     assert len(env.view().state.outstanding) == 2
 
 
+def with_one_coin():
+    env = CoinEnv()
+    env.block(env.pay((0, COIN)))
+    return env
+
+
 def with_one_litecoin():
     env = CoinEnv(name="litecoin")
     env.block(env.pay((0, COIN)))
@@ -135,8 +140,7 @@ def test_a_withdrawal_of_all_coins_is_paid_after_an_expensive_move():
     env.coins.asked = [NewKey(2, KEYS[1])]
     env.view()
     env.coins.asked = [WithdrawalRequest(ALICE, asked := env.balance_of(ALICE), PAYEE, 1)]
-    for _ in range(50):  # nothing is mined meanwhile
-        env.view()
+    env.pass_views(50)  # nothing is mined meanwhile
     env.views(4)
     assert asked - 50_000 < env.coins.paid < asked
     assert not env.snapshot.state.outstanding
@@ -176,8 +180,7 @@ def test_the_first_increase_of_a_waiting_withdrawal_follows_the_agreed_rate():
     env.coins.asked = [WithdrawalRequest(ALICE, COIN // 2, PAYEE, 1)]
     env.view()
     env.coins.rate = 40_000
-    for _ in range(settlement.bump_after_blocks(clearing.SPEC) + 1):  # nothing is mined
-        env.view()
+    env.pass_views(settlement.bump_after_blocks(clearing.SPEC) + 1)  # nothing is mined
     (payment,) = settlement.payments_of(env.snapshot.state.rules[settlement.NAME])[env.coins.id]
     assert list(fee_rates(env.coins.network, payment)) == [1_000, 40_000]
 
@@ -219,8 +222,7 @@ def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account():
 
 
 def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():
-    env = CoinEnv()
-    env.block(env.pay((0, COIN)))
+    env = with_one_coin()
     env.decide(b"\1" * 32, "Release", 0, 100_000, PAYEE)
     (signed,) = env.view()
     env.begin_epoch(3)
@@ -245,8 +247,7 @@ def test_a_rotation_waits_for_the_previous_key_even_while_the_ledger_lags_behind
 
 def test_old_change_that_is_not_worth_its_fee_does_not_keep_moving_other_coins():
     moves = 0
-    env = CoinEnv()
-    env.block(env.pay((0, COIN)))
+    env = with_one_coin()
     env.decide(b"\1" * 32, "Release", 0, COIN - 2_000, PAYEE)
     env.block(*mined(env, env.view()))
     env.rate = 50_000
@@ -254,7 +255,7 @@ def test_old_change_that_is_not_worth_its_fee_does_not_keep_moving_other_coins()
         env.block(passed=11 * 86_400)
     env.block(env.pay((0, COIN)))
     for _ in range(5):
-        moves -= len(payments := env.view())
+        moves += len(payments := env.view())
         env.block(*mined(env, payments))
     assert moves == 0
 
@@ -264,20 +265,18 @@ def under(env, key):
 
 
 def test_many_coins_of_one_account_move_to_a_new_key_at_once():
-    left = 0
     env = CoinEnv()
     env.block(env.pay(*[(0, 1_000_000)] * 100))
     env.block(asked=[NewKey(2, KEYS[1])])
     payments = env.view()
     assert env.view() == payments
-    assert sum(len(payment.coins) for payment in payments) == 100 - left
+    assert sum(len(payment.coins) for payment in payments) == 100
     env.block(*mined(env, payments))
-    assert len(under(env, KEYS[0])) == left
+    assert not under(env, KEYS[0])
 
 
 def test_withdrawals_from_the_new_key_do_not_keep_coins_under_the_old_one():
-    env = CoinEnv()
-    env.block(env.pay((0, COIN)))
+    env = with_one_coin()
     env.block(env.pay((0, 10 * COIN), committee=1), asked=[NewKey(2, KEYS[1])])
     for number in range(3):
         env.decide(bytes([number + 1]) * 32, "Release", 0, 2 * COIN, PAYEE)
@@ -305,16 +304,14 @@ def test_the_move_of_a_late_deposit_neither_delays_a_payment_nor_shares_its_coin
 
 
 def test_a_later_withdrawal_does_not_postpone_the_payment_of_a_loss():
-    env = CoinEnv()
-    env.block(env.pay((0, COIN)))
+    env = with_one_coin()
     env.decide(b"\1" * 32, "Transfer", 0, 100_000, b"\2" * 32)
     env.decide(b"\2" * 32, "Release", 0, 100_000, PAYEE)
     assert [payment.leaf[0] for payment in env.view()] == [1]
 
 
 def test_a_payment_that_cannot_afford_a_higher_fee_keeps_its_transaction():
-    env = CoinEnv()
-    env.block(env.pay((0, COIN)))
+    env = with_one_coin()
     env.decide(b"\1" * 32, "Release", 0, COIN - 1_000, PAYEE)
     first = mined(env, env.view())
     for _ in range(6):

@@ -1,7 +1,7 @@
 """Epoch changes on virtual time: connections, the first view, late members and lost key shares."""
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -117,21 +116,22 @@ class EpochCluster:
 
         await self.nursery.start(run)
 
+    async def start(self, indices: Iterable[int], *epoch: Any) -> None:
+        for index in indices:
+            await self.work(index, *epoch)
+
     def drops(self, index: int) -> set[Reason]:
         """Return the reasons for which this keeper dropped peers' frames."""
         return {reason for row in self.networks[index].peers() for reason, _ in row.drops}
 
 
-def run(play: Callable[[EpochCluster], Awaitable[None]], seed: int = 1) -> None:
-    async def main() -> None:
-        env = SimulatedWire(seed)
-        async with background_tasks() as nursery:
-            await nursery.start(env.run)
-            hall = EpochCluster(nursery, env)
-            await hall.open()
-            await play(hall)
-
-    trio.run(main, clock=MockClock(autojump_threshold=0))
+@pytest.fixture
+async def hall(nursery: trio.Nursery) -> EpochCluster:
+    env = SimulatedWire(1)
+    await nursery.start(env.run)
+    hall = EpochCluster(nursery, env)
+    await hall.open()
+    return hall
 
 
 def start_after(hall: EpochCluster, index: int = 0) -> Start:
@@ -140,72 +140,58 @@ def start_after(hall: EpochCluster, index: int = 0) -> Start:
 
 
 @pytest.mark.slow
-def test_the_next_epoch_continues_view_numbers_with_its_config_as_parent() -> None:
-    async def play(hall: EpochCluster) -> None:
-        for index in OLD:
-            await hall.work(index, FIRST)
-        await trio.sleep(5)
-        begins = start_after(hall)
-        for index in NEW:
-            await hall.work(index, SECOND, begins)
-        await trio.sleep(5)
-        chains = [hall.finals[index, 2] for index in NEW]
-        first = min(chains[0])
-        assert first > begins.view
-        assert chains[0][first].parent == SECOND.config
-        assert chains[0][first].tick > begins.tick
-        assert len({max(chain) for chain in chains}) <= 2
-        assert all(chain[first].digest == chains[0][first].digest for chain in chains)
-
-    run(play)
+async def test_the_next_epoch_continues_view_numbers_with_its_config_as_parent(
+    hall,
+    autojump_clock,
+) -> None:
+    await hall.start(OLD, FIRST)
+    await trio.sleep(5)
+    begins = start_after(hall)
+    await hall.start(NEW, SECOND, begins)
+    await trio.sleep(5)
+    chains = [hall.finals[index, 2] for index in NEW]
+    first = min(chains[0])
+    assert first > begins.view
+    assert chains[0][first].parent == SECOND.config
+    assert chains[0][first].tick > begins.tick
+    assert len({max(chain) for chain in chains}) <= 2
+    assert all(chain[first].digest == chains[0][first].digest for chain in chains)
 
 
-def test_a_peer_in_another_epoch_is_not_penalised() -> None:
-    async def play(hall: EpochCluster) -> None:
-        for index in OLD:
-            await hall.work(index, FIRST)
-        await trio.sleep(3)
-        begins = start_after(hall)
-        for index in (1, 2, 3, 4):  # keeper 0 does not know yet
-            await hall.work(index, SECOND, begins)
-        await trio.sleep(3)
-        assert max(hall.finals[1, 2]) > begins.view, "four of five are a quorum"
-        for index in NEW:
-            assert hall.drops(index) <= {Reason.OTHER_EPOCH, Reason.STALE, Reason.DUPLICATE}
-            assert all(row.connected for row in hall.networks[index].peers()), "connections stay up"
-        assert Reason.OTHER_EPOCH in hall.drops(0), "the epoch check was exercised"
-
-    run(play)
+async def test_a_peer_in_another_epoch_is_not_penalised(hall, autojump_clock) -> None:
+    await hall.start(OLD, FIRST)
+    await trio.sleep(3)
+    begins = start_after(hall)
+    await hall.start((1, 2, 3, 4), SECOND, begins)  # keeper 0 does not know yet
+    await trio.sleep(3)
+    assert max(hall.finals[1, 2]) > begins.view, "four of five are a quorum"
+    for index in NEW:
+        assert hall.drops(index) <= {Reason.OTHER_EPOCH, Reason.STALE, Reason.DUPLICATE}
+        assert all(row.connected for row in hall.networks[index].peers()), "connections stay up"
+    assert Reason.OTHER_EPOCH in hall.drops(0), "the epoch check was exercised"
 
 
-def test_a_non_member_cannot_vote_in_an_epoch() -> None:
-    async def play(hall: EpochCluster) -> None:
-        for index in OLD:
-            await hall.work(index, FIRST)
-        await hall.work(4, committee(1, NEW))  # it wrongly assumes it is already a member
-        await trio.sleep(3)
-        assert Reason.NOT_A_MEMBER in hall.drops(0)
-
-    run(play)
+async def test_a_non_member_cannot_vote_in_an_epoch(hall, autojump_clock) -> None:
+    await hall.start(OLD, FIRST)
+    await hall.work(4, committee(1, NEW))  # it wrongly assumes it is already a member
+    await trio.sleep(3)
+    assert Reason.NOT_A_MEMBER in hall.drops(0)
 
 
 @pytest.mark.parametrize("gap", [2.0, 20.0])
 @pytest.mark.slow
-def test_a_member_that_does_not_know_the_start_learns_it(gap: float) -> None:
-    async def play(hall: EpochCluster) -> None:
-        for index in OLD:
-            await hall.work(index, FIRST)
-        await trio.sleep(gap)
-        begins = start_after(hall)
-        for index in (0, 1, 2, 3):
-            await hall.work(index, SECOND, begins)
-        await trio.sleep(2)
-        await hall.work(4, SECOND)
-        await trio.sleep(8)
-        assert max(hall.finals[4, 2]) >= max(hall.finals[0, 2]) - 2
-        assert hall.finals[4, 2][max(hall.finals[4, 2])].parent != SECOND.config
-
-    run(play)
+async def test_a_member_that_does_not_know_the_start_learns_it(
+    hall, autojump_clock, gap: float
+) -> None:
+    await hall.start(OLD, FIRST)
+    await trio.sleep(gap)
+    begins = start_after(hall)
+    await hall.start((0, 1, 2, 3), SECOND, begins)
+    await trio.sleep(2)
+    await hall.work(4, SECOND)
+    await trio.sleep(8)
+    assert max(hall.finals[4, 2]) >= max(hall.finals[0, 2]) - 2
+    assert hall.finals[4, 2][max(hall.finals[4, 2])].parent != SECOND.config
 
 
 def catch_up(hall: EpochCluster, index: int, newest: Committee) -> EpochCatchUp:
@@ -218,44 +204,39 @@ def catch_up(hall: EpochCluster, index: int, newest: Committee) -> EpochCatchUp:
 
 
 @pytest.mark.slow
-def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
-    async def play(hall: EpochCluster) -> None:
-        for index in OLD:
-            await hall.work(index, FIRST)
-        await trio.sleep(2)
-        hall.env.partition(ids(0), ids(1, 2, 3, 4))
-        await trio.sleep(3)
-        begins = start_after(hall, 1)
-        assert max(hall.finals[0, 1]) < begins.view
-        for index in (1, 2, 3, 4):
-            await hall.work(index, SECOND, begins)
-        await trio.sleep(1)
-        hall.env.partition()
-        with trio.move_on_after(10):
-            await catch_up(hall, 0, SECOND).run()
-        assert max(hall.finals[0, 1]) >= begins.view
-
-    run(play)
+async def test_a_late_member_finishes_its_epoch_from_peers_in_the_next(
+    hall, autojump_clock
+) -> None:
+    await hall.start(OLD, FIRST)
+    await trio.sleep(2)
+    hall.env.partition(ids(0), ids(1, 2, 3, 4))
+    await trio.sleep(3)
+    begins = start_after(hall, 1)
+    assert max(hall.finals[0, 1]) < begins.view
+    await hall.start((1, 2, 3, 4), SECOND, begins)
+    await trio.sleep(1)
+    hall.env.partition()
+    with trio.move_on_after(10):
+        await catch_up(hall, 0, SECOND).run()
+    assert max(hall.finals[0, 1]) >= begins.view
 
 
 @pytest.mark.slow
-def test_catch_up_returns_when_the_next_epoch_runs_and_history_is_pruned() -> None:
-    async def play(hall: EpochCluster) -> None:
-        for index in OLD:
-            await hall.work(index, FIRST)
-        await trio.sleep(2)
-        begins = start_after(hall)
-        for index in (1, 2, 3, 4):
-            hall.logs[index] = MemoryLog()  # they have pruned the first epoch
-        with trio.move_on_after(8) as waiting:
-            await catch_up(hall, 0, SECOND).run()
-        assert waiting.cancelled_caught, "it waits until the second epoch runs"
-        for index in (1, 2, 3, 4):
-            await hall.work(index, SECOND, begins)
-        with trio.fail_after(20):
-            await catch_up(hall, 0, SECOND).run()
-
-    run(play)
+async def test_catch_up_returns_when_the_next_epoch_runs_and_history_is_pruned(
+    hall,
+    autojump_clock,
+) -> None:
+    await hall.start(OLD, FIRST)
+    await trio.sleep(2)
+    begins = start_after(hall)
+    for index in (1, 2, 3, 4):
+        hall.logs[index] = MemoryLog()  # they have pruned the first epoch
+    with trio.move_on_after(8) as waiting:
+        await catch_up(hall, 0, SECOND).run()
+    assert waiting.cancelled_caught, "it waits until the second epoch runs"
+    await hall.start((1, 2, 3, 4), SECOND, begins)
+    with trio.fail_after(20):
+        await catch_up(hall, 0, SECOND).run()
 
 
 # key generation for the next committee
@@ -287,112 +268,100 @@ async def generate_keys(hall: EpochCluster, chosen: Committee) -> list[Generated
     return generated
 
 
-def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
-    tmp_path: Path,
+async def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
+    hall, autojump_clock, tmp_path: Path
 ) -> None:
-    async def play(hall: EpochCluster) -> None:
-        generated = await generate_keys(hall, SECOND)
-        assert await recover_share(SECOND, keys_of(4), hall.networks[4]) is None, "nobody serves it"
-        for index in (0, 1, 2, 3):  # keeper 4 crashes before it saves its share
-            folder = tmp_path / str(index)
-            folder.mkdir()
-            save_share(folder, 2, generated[index], "secret", TEST_KDF_COST)
-            assert load_share(folder, SECOND, "secret") == generated[index][0]
-        hall.networks[0].serve(
-            StreamProtocol.RECOVERY, lambda *_: (tmp_path / "0/recovery-2.bin").read_bytes()
-        )
-        recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
-        assert recovered is not None
-        assert recovered[0].signing_share == generated[4][0].signing_share
-        other = committee(2, range(1, 5))
-        assert await recover_share(other, keys_of(4), hall.networks[4]) is None, (
-            "of another committee"
-        )
-
-    run(play)
+    generated = await generate_keys(hall, SECOND)
+    assert await recover_share(SECOND, keys_of(4), hall.networks[4]) is None, "nobody serves it"
+    for index in (0, 1, 2, 3):  # keeper 4 crashes before it saves its share
+        folder = tmp_path / str(index)
+        folder.mkdir()
+        save_share(folder, 2, generated[index], "secret", TEST_KDF_COST)
+        assert load_share(folder, SECOND, "secret") == generated[index][0]
+    hall.networks[0].serve(
+        StreamProtocol.RECOVERY, lambda *_: (tmp_path / "0/recovery-2.bin").read_bytes()
+    )
+    recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
+    assert recovered is not None
+    assert recovered[0].signing_share == generated[4][0].signing_share
+    other = committee(2, range(1, 5))
+    assert await recover_share(other, keys_of(4), hall.networks[4]) is None, "of another committee"
 
 
-def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path) -> None:
-    async def play(hall: EpochCluster) -> None:
-        generated = (await generate_keys(hall, SECOND))[0]
-        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
-        hall.networks[0].serve(
-            StreamProtocol.RECOVERY, lambda *_: (tmp_path / "recovery-2.bin").read_bytes()
-        )
-        hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
-        rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)
-        spec: Any = SimpleNamespace(id=SECOND.network, rule_set=1, with_rule_set=lambda _: rules)
-        seated = tuple(member.address for member in SECOND.members)
-        for config, known in ((SECOND.config, SECOND), (bytes(32), None)):
-            epoch = Epoch(2, 1, config, seated)
-            peers = [id_of(index) for index in (2, 1, 0)]
-            assert await fetch_committee(spec, epoch, peers, hall.networks[4]) == known
-
-    run(play)
-
-
-def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Path) -> None:
-    async def play(hall: EpochCluster) -> None:
-        generated = []
-        for chosen in (SECOND, committee(2, OLD)):
-            generated.append((await generate_keys(hall, chosen))[0])
-            save_share(tmp_path, 2, generated[-1], "secret", TEST_KDF_COST)
-        assert load_share(tmp_path, SECOND, "secret") is None
-        assert load_share(tmp_path, committee(2, OLD), "secret") == generated[1][0]
-        assert (tmp_path / "share-2.retired-1.key").exists(), "nothing is lost"
-
-    run(play)
+async def test_a_new_node_learns_the_committee_from_the_recovery_record(
+    hall, autojump_clock, tmp_path: Path
+) -> None:
+    generated = (await generate_keys(hall, SECOND))[0]
+    save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+    hall.networks[0].serve(
+        StreamProtocol.RECOVERY, lambda *_: (tmp_path / "recovery-2.bin").read_bytes()
+    )
+    hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
+    rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)
+    spec: Any = SimpleNamespace(id=SECOND.network, rule_set=1, with_rule_set=lambda _: rules)
+    seated = tuple(member.address for member in SECOND.members)
+    for config, known in ((SECOND.config, SECOND), (bytes(32), None)):
+        epoch = Epoch(2, 1, config, seated)
+        peers = [id_of(index) for index in (2, 1, 0)]
+        assert await fetch_committee(spec, epoch, peers, hall.networks[4]) == known
 
 
-def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> None:
-    async def play(hall: EpochCluster) -> None:
-        generated = (await generate_keys(hall, SECOND))[0]
-        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
-        (tmp_path / "share-2.key").unlink()
-        assert load_share(tmp_path, SECOND, "secret") is None
-        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
-        assert load_share(tmp_path, SECOND, "secret") == generated[0]
-
-    run(play)
-
-
-def test_an_interrupted_share_replacement_can_be_repeated(tmp_path: Path) -> None:
-    async def play(hall: EpochCluster) -> None:
-        generated = (await generate_keys(hall, SECOND))[0]
-        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
-        fresh = tmp_path / "fresh"
-        fresh.mkdir()
-        save_share(fresh, 2, generated, "secret", TEST_KDF_COST)  # and then the power failed
-        (fresh / ".share-2.key.1").touch()
-        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
-        assert load_share(tmp_path, SECOND, "secret") == generated[0]
-        assert (tmp_path / "share-2.retired-2.key").exists(), "nothing is lost"
-
-    run(play)
+async def test_the_share_of_a_committee_that_never_took_office_is_retired(
+    hall, autojump_clock, tmp_path: Path
+) -> None:
+    generated = []
+    for chosen in (SECOND, committee(2, OLD)):
+        generated.append((await generate_keys(hall, chosen))[0])
+        save_share(tmp_path, 2, generated[-1], "secret", TEST_KDF_COST)
+    assert load_share(tmp_path, SECOND, "secret") is None
+    assert load_share(tmp_path, committee(2, OLD), "secret") == generated[1][0]
+    assert (tmp_path / "share-2.retired-1.key").exists(), "nothing is lost"
 
 
-def test_a_share_from_a_reshare_can_be_recovered() -> None:
-    async def play(hall: EpochCluster) -> None:
-        generated = await generate_keys(hall, SECOND)
-        terms = replace(terms_of(SECOND), old=generated[0][0].group, dealers=(0, 1, 2, 3))
-        again: dict[int, Completed] = {}
+async def test_a_lost_share_can_be_saved_again_next_to_its_record(
+    hall, autojump_clock, tmp_path: Path
+) -> None:
+    generated = (await generate_keys(hall, SECOND))[0]
+    save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+    (tmp_path / "share-2.key").unlink()
+    assert load_share(tmp_path, SECOND, "secret") is None
+    save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+    assert load_share(tmp_path, SECOND, "secret") == generated[0]
 
-        async def deal(index: int) -> None:
-            host = Secret(seed_of(index))
-            share = generated[index][0] if index in terms.dealers else None
-            ceremony = Ceremony(terms, host, random_bytes=os.urandom, hello_number=1, share=share)
-            outcome = await run_ceremony(ceremony, hall.networks[index], lambda _: None)
-            assert isinstance(outcome, Completed)
-            again[index] = outcome
 
-        async with trio.open_nursery() as nursery:
-            for index in NEW:
-                nursery.start_soon(deal, index)
-        record = again[0].recovery.encode()
-        hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, __: record)
-        recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
-        assert recovered is not None
-        assert recovered[0].signing_share == again[4].share.signing_share
-        assert recovered[0].signing_share != generated[4][0].signing_share
+async def test_an_interrupted_share_replacement_can_be_repeated(
+    hall, autojump_clock, tmp_path: Path
+) -> None:
+    generated = (await generate_keys(hall, SECOND))[0]
+    save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+    fresh = tmp_path / "fresh"
+    fresh.mkdir()
+    save_share(fresh, 2, generated, "secret", TEST_KDF_COST)  # and then the power failed
+    (fresh / ".share-2.key.1").touch()
+    save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+    assert load_share(tmp_path, SECOND, "secret") == generated[0]
+    assert (tmp_path / "share-2.retired-2.key").exists(), "nothing is lost"
 
-    run(play)
+
+async def test_a_share_from_a_reshare_can_be_recovered(hall, autojump_clock) -> None:
+    generated = await generate_keys(hall, SECOND)
+    terms = replace(terms_of(SECOND), old=generated[0][0].group, dealers=(0, 1, 2, 3))
+    again: dict[int, Completed] = {}
+
+    async def deal(index: int) -> None:
+        host = Secret(seed_of(index))
+        share = generated[index][0] if index in terms.dealers else None
+        ceremony = Ceremony(terms, host, random_bytes=os.urandom, hello_number=1, share=share)
+        outcome = await run_ceremony(ceremony, hall.networks[index], lambda _: None)
+        assert isinstance(outcome, Completed)
+        again[index] = outcome
+
+    async with trio.open_nursery() as nursery:
+        for index in NEW:
+            nursery.start_soon(deal, index)
+    record = again[0].recovery.encode()
+    hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, __: record)
+    recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
+    assert recovered is not None
+    assert recovered[0].signing_share == again[4].share.signing_share
+    assert recovered[0].signing_share != generated[4][0].signing_share

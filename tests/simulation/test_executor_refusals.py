@@ -42,8 +42,7 @@ async def obstructed(at, request):
 async def test_an_offer_is_lowered_to_the_balance():
     async with rig() as at, background_tasks() as nursery:
         balance, at.chain.base_fee = await fund(at, 25), 20 * GWEI
-        nursery.start_soon(at.executor.submit, make_request(1))
-        (attempt,) = (await at.sent(make_request(1))).attempts
+        (attempt,) = (await at.send(nursery, make_request(1))).attempts
         assert attempt.gas * attempt.offer.max_fee <= balance
         await at.block()
         assert at.state(make_request(1)) is TaskState.MINED
@@ -72,8 +71,7 @@ async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_anot
         small = replace(make_request(1), fee_cap=balance // 100, urgent=urgent)
         large = replace(make_request(2), fee_cap=balance)
         for request in (small, large) if blocks_another else (small,):
-            nursery.start_soon(at.executor.submit, request)
-            await at.sent(request)
+            await at.send(nursery, request)
         at.chain.base_fee = 50 * GWEI
         await at.block(10)
         assert at.ledger.task(small.key).attempts[-1].cancels is (blocks_another and urgent)
@@ -174,8 +172,7 @@ async def test_the_replacements_of_one_round_share_the_balance():
     async with rig() as at, background_tasks() as nursery:
         balance, at.chain.base_fee = await fund(at, 60), GWEI
         for request in requests:
-            nursery.start_soon(at.executor.submit, request)
-            await at.sent(request)
+            await at.send(nursery, request)
         at.chain.base_fee = 20 * GWEI
         while len(at.ledger.task(requests[0].key).attempts) == 1:
             await at.block()
@@ -277,8 +274,7 @@ async def test_a_refused_transaction_is_shown_and_signed_again(message, reason, 
 @pytest.mark.slow
 async def test_a_transaction_that_stays_unmined_is_replaced_ever_more_rarely():
     async with rig() as at, background_tasks() as nursery:
-        nursery.start_soon(at.executor.submit, make_request(1))
-        await at.sent(make_request(1))
+        await at.send(nursery, make_request(1))
         for _ in range(40):
             at.chain.mine(empty=True)
             await at.settle()
@@ -353,8 +349,7 @@ async def test_the_stuck_time_of_an_expired_task_counts_for_the_next(mock_clock,
             await at.block()
         assert at.ledger.task(first.key).outcome.reason is Reason.PAST_DEADLINE
         if between == "a mined task":
-            nursery.start_soon(at.executor.submit, make_request(2))
-            await at.sent(make_request(2))
+            await at.send(nursery, make_request(2))
             await at.block(3)
         mock_clock.jump(60 if between == "a quiet minute" else 0)
         await stuck_for_10_s(make_request(3))
@@ -363,8 +358,7 @@ async def test_the_stuck_time_of_an_expired_task_counts_for_the_next(mock_clock,
 
 async def test_missing_receipts_alone_do_not_close_a_mined_task():
     async with rig() as at, trio.open_nursery() as nursery:
-        nursery.start_soon(at.executor.submit, make_request(1))
-        await at.sent(make_request(1))
+        await at.send(nursery, make_request(1))
         receipts = at.chain.receipts
 
         async def none(transactions):
@@ -397,8 +391,7 @@ def test_rejections_are_classified(message, kind):
 async def test_an_underpriced_transaction_costs_no_second_read_of_the_head(monkeypatch):
     async with rig() as at, background_tasks() as nursery:
         await fund(at, 5)
-        nursery.start_soon(at.executor.submit, make_request(1))
-        await at.sent(make_request(1))
+        await at.send(nursery, make_request(1))
         blocks, balances = [], at.chain.balances
 
         async def recorded(accounts, block=None):
@@ -447,6 +440,5 @@ async def test_a_gas_limit_covers_the_call_again_after_the_price_of_data_has_ris
             return await submit(raw)
 
         at.chain.submit, at.chain.simulate = accept_what_covers_the_data, estimate
-        nursery.start_soon(at.executor.submit, request)
-        _, second = (await at.sent(request)).attempts
+        _, second = (await at.send(nursery, request)).attempts
         assert second.gas >= data_gas + call_gas

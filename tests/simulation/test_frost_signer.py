@@ -3,6 +3,7 @@
 import dataclasses
 import random
 from collections.abc import Sequence
+from typing import Any
 
 import coincurve
 import pytest
@@ -26,6 +27,17 @@ from tests.support.signing.net import NETWORK, Net
 
 ROOT = b"\x0a" * 32
 SIZES = [(3, 4), (4, 5), (5, 7), (11, 16)]
+
+
+def started(t: int, n: int, **options: Any) -> Net:
+    net = Net(t, n, **options)
+    net.run(0.5)
+    return net
+
+
+def finalize(net: Net, view: int, then_s: float) -> None:
+    net.final(view, ROOT)
+    net.run(net.now + then_s)
 
 
 def check_all_sealed(net: Net, views: Sequence[int], root: bytes = ROOT) -> None:
@@ -69,21 +81,17 @@ def test_a_signature_takes_one_round_trip(t: int, n: int) -> None:
 
 @pytest.mark.parametrize(("t", "n"), SIZES)
 def test_each_member_asks_every_other_for_a_share_within_two_rounds(t: int, n: int) -> None:
-    net = Net(t, n)
-    net.run(0.5)
+    net = started(t, n)
     for view in range(n, 3 * n):
-        net.final(view, ROOT)
-        net.run(net.now + 0.5)
+        finalize(net, view, 0.5)
     asked = {(sender, to) for sender, to, message in net.sent if isinstance(message, SignRequest)}
     assert asked == {(one, other) for one in range(n) for other in range(n) if one != other}
 
 
 def test_many_views_by_rotating_leaders() -> None:
-    net = Net(5, 7)
-    net.run(0.5)
+    net = started(5, 7)
     for view in range(1, 60):
-        net.final(view, ROOT)
-        net.run(net.now + 0.2)
+        finalize(net, view, 0.2)
     check_all_sealed(net, list(range(1, 60)))
     shares_by_nonce(net)
 
@@ -95,8 +103,7 @@ def test_loss_delay_and_late_finality(seed: int) -> None:
     def lossy(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
         return () if chance.random() < 0.2 else (message,) * chance.choice((1, 1, 2))
 
-    net = Net(3, 4, seed=seed, filter=lossy, delay=(0.01, 0.4))
-    net.run(0.5)
+    net = started(3, 4, seed=seed, filter=lossy, delay=(0.01, 0.4))
     for view in range(1, 6):
         for member in chance.sample(range(4), 4):
             net.final(view, ROOT, [member])
@@ -116,22 +123,18 @@ def test_lost_messages_are_requested_again_while_a_member_is_down(seed: int) -> 
     def lossy(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
         return () if chance.random() < 0.2 else (message,)
 
-    net = Net(3, 4, seed=seed, filter=lossy, delay=(0.01, 0.4), down={3})
-    net.run(0.5)
+    net = started(3, 4, seed=seed, filter=lossy, delay=(0.01, 0.4), down={3})
     for view in range(1, 6):
-        net.final(view, ROOT)
-        net.run(net.now + 0.4)
+        finalize(net, view, 0.4)
     net.run(net.now + 120)
     check_all_sealed(net, range(1, 6))
 
 
 @pytest.mark.parametrize(("t", "n"), SIZES)
 def test_silent_members_up_to_n_minus_t(t: int, n: int) -> None:
-    net = Net(t, n, down=set(range(n - t)))
-    net.run(0.5)
+    net = started(t, n, down=set(range(n - t)))
     for view in range(1, 4):
-        net.final(view, ROOT)
-        net.run(net.now + 40)
+        finalize(net, view, 40)
     check_all_sealed(net, [1, 2, 3])
 
 
@@ -153,11 +156,9 @@ def test_attempts_are_bounded_with_silent_late_and_lying_signers(t: int, n: int,
             return (SigningRefusal(message.epoch, message.view, message.attempt, message.fresh),)
         return () if fault == "silent" else (message,)
 
-    net = Net(t, n, seed=seed, filter=wire, timing=SigningTiming(fallback_s=1000.0))
-    net.run(0.5)
+    net = started(t, n, seed=seed, filter=wire, timing=SigningTiming(fallback_s=1000.0))
     net.slow = {member: 2.0 for member, fault in faults.items() if fault == "late"}
-    net.final(n, ROOT)
-    net.run(net.now + 60)
+    finalize(net, n, 60)
     check_all_sealed(net, [n])
     requests = [(r, m) for _, r, m in net.sent if isinstance(m, SignRequest)]
     assert len({m.attempt for _, m in requests}) <= n - t + 1
@@ -172,10 +173,8 @@ def test_the_sender_of_an_invalid_share_is_blamed_and_excluded() -> None:
             return (dataclasses.replace(message, z=message.z ^ 1),)
         return (message,)
 
-    net = Net(5, 7, filter=lie)
-    net.run(0.5)
-    net.final(1, ROOT)
-    net.run(net.now + 1)
+    net = started(5, 7, filter=lie)
+    finalize(net, 1, 1)
     check_all_sealed(net, [1])
     requests = [m for s, _, m in net.sent if s == 1 and isinstance(m, SignRequest)]
     assert {m.attempt for m in requests} == {0, 1}
@@ -212,8 +211,7 @@ class Stingy(signer.SealSigner):
 def test_repeated_leader_restarts_do_not_slow_signing(
     kind: type[signer.SealSigner],
 ) -> None:
-    net = Net(3, 4, seed=1, kind=kind)
-    net.run(0.5)
+    net = started(3, 4, seed=1, kind=kind)
     for life in range(2, 13):
         net.boot(2, life)
         net.run(net.now + 0.5)
@@ -251,21 +249,17 @@ def test_nonce_requests_are_rate_limited_only_briefly() -> None:
 
 
 def test_a_dead_leader_is_replaced_by_the_next() -> None:
-    net = Net(3, 4, down={1})
-    net.run(0.5)
-    net.final(1, ROOT)
-    net.run(net.now + 0.9)
+    net = started(3, 4, down={1})
+    finalize(net, 1, 0.9)
     assert not net.sealed(0)
     net.run(net.now + 2.0)
     check_all_sealed(net, [1])
 
 
 def test_a_restarted_signer_gives_no_share_for_earlier_nonces() -> None:
-    net = Net(3, 4)
-    net.run(0.5)
+    net = started(3, 4)
     net.boot(2, 2)
-    net.final(1, ROOT)
-    net.run(net.now + 10)
+    finalize(net, 1, 10)
     check_all_sealed(net, [1])
     spent = [m for s, _, m in net.sent if s == 2 and isinstance(m, Share)]
     assert all(message.fresh.boot == 2 for message in spent)
@@ -277,10 +271,8 @@ def test_a_request_for_another_root_is_refused_and_reported() -> None:
             return (dataclasses.replace(message, root=b"\x0b" * 32),)
         return (message,)
 
-    net = Net(3, 4, filter=lie)
-    net.run(0.5)
-    net.final(1, ROOT)
-    net.run(net.now + 10)
+    net = started(3, 4, filter=lie)
+    finalize(net, 1, 10)
     check_all_sealed(net, [1])
     assert any(e.member == 1 and e.reason is Reason.OTHER_ROOT for e in net.refusals(2))
 
@@ -290,17 +282,14 @@ def test_a_lock_from_before_a_restart_forbids_signing_another_digest() -> None:
     net.locks[2, 1] = b"\x01" * 32
     net.boot(2, 2)
     net.run(0.5)
-    net.final(1, ROOT)
-    net.run(net.now + 10)
+    finalize(net, 1, 10)
     assert not any(s == 2 and isinstance(m, Share) for s, _, m in net.sent)
     check_all_sealed(net, [1])
 
 
 def test_a_forged_signature_and_a_non_member_are_rejected() -> None:
-    net = Net(3, 4)
-    net.run(0.5)
-    net.final(1, ROOT)
-    net.run(net.now + 1)
+    net = started(3, 4)
+    finalize(net, 1, 1)
     seal = net.sealed(0)[1]
     forged = Seal(1, 2, ROOT, seal.signature)
     assert net.signers[0].receive(1, forged) == (
@@ -314,8 +303,7 @@ def test_a_forged_signature_and_a_non_member_are_rejected() -> None:
 
 
 def test_state_stays_bounded_under_a_flood() -> None:
-    net = Net(3, 4)
-    net.run(0.5)
+    net = started(3, 4)
     target = net.signers[0]
     request = next(m for _, _, m in _requests_of(net))
     for view in range(10, 400):
@@ -331,6 +319,5 @@ def test_state_stays_bounded_under_a_flood() -> None:
 
 
 def _requests_of(net: Net) -> list[tuple[int, int, SignRequest]]:
-    net.final(1, ROOT)
-    net.run(net.now + 1)
+    finalize(net, 1, 1)
     return [(s, r, m) for s, r, m in net.sent if isinstance(m, SignRequest)]

@@ -11,6 +11,7 @@ from keeper.chain.index.observation import SeenHead
 from keeper.margin.breaker import (
     ENDLESS_PAUSE,
     GLOBAL_SCOPE,
+    Board,
     BreakerLevel,
     RestrictedAction,
     TripRule,
@@ -76,15 +77,15 @@ class BreakerEnv(ClearingEnv):
         return tuple(seen)
 
     def rules_of(self) -> set[TripRule]:
-        board = decode(self.snapshot.state.rules["breakers"]).board
-        return {trip.rule for trip in board}
+        return {trip.rule for trip in board_of(self)}
 
-    def tell(self, decision: Decision) -> None:
-        """Apply a breaker change to the model of Breaker.vy."""
-        scope, action, level, nonce, until = fields(decision)
-        model = self.chains[decision.chain]
-        model.use("Breaker", decision.leaf)
-        graded(model, scope, action, level, nonce, until)
+    def tell(self, *decisions: Decision) -> None:
+        """Apply breaker changes to the model of Breaker.vy."""
+        for decision in decisions:
+            scope, action, level, nonce, until = fields(decision)
+            model = self.chains[decision.chain]
+            model.use("Breaker", decision.leaf)
+            graded(model, scope, action, level, nonce, until)
 
 
 def graded(
@@ -97,6 +98,14 @@ def graded(
         ["uint8", "uint64", "uint64"],
         *(level, nonce, until),
     )
+
+
+def set_signing(model: ModelChain, level: BreakerLevel) -> None:
+    graded(model, GLOBAL_SCOPE, int(RestrictedAction.SIGN), int(level), 1, 0)
+
+
+def board_of(net: ClearingEnv) -> Board:
+    return decode(net.snapshot.state.rules["breakers"]).board
 
 
 def paused(model: ModelChain, scope: bytes = GLOBAL_SCOPE, now: bool = True, time: int = 0) -> None:
@@ -121,15 +130,10 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
     net.prices[ETH] = net.prices[ETH] * 80 // 100
     decisions = net.view(skip=20).decisions
     assert net.rules_of() == {TripRule.ORACLE}
-    stop = {
-        (c, ETH, int(a), 2)
-        for c in (A, B)
-        for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.WITHDRAW)
-    }
-    assert change_rows(decisions) == stop
+    actions = RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.WITHDRAW
+    assert change_rows(decisions) == {(c, ETH, int(a), 2) for c in (A, B) for a in actions}
     assert net.view().decisions == ()  # all changes are already pending
-    for decision in decisions:
-        net.tell(decision)
+    net.tell(*decisions)
     assert net.view().decisions == ()
     net.prices[ETH] = net.prices[ETH] * 100 // 80
     hold = net.parameters.breakers.hold_s
@@ -137,13 +141,7 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
     released = net.view(skip=2).decisions
     assert net.rules_of() == set()
     assert {(d.chain, fields(d)[1], fields(d)[2], fields(d)[3]) for d in released} == {
-        (c, int(a), 0, 2)
-        for c in (A, B)
-        for a in (
-            RestrictedAction.OPEN,
-            RestrictedAction.INCREASE,
-            RestrictedAction.WITHDRAW,
-        )
+        (c, int(a), 0, 2) for c in (A, B) for a in actions
     }
 
 
@@ -185,7 +183,7 @@ def test_widely_spread_reports_make_a_price_uncertain(answers: list[int], trippe
     net.answers = {ETH: [net.prices[ETH] * part // 100 for part in answers]}
     net.view()
     assert net.rules_of() == ({TripRule.ORACLE} if tripped else set())
-    assert not tripped or "uncertain" in decode(net.snapshot.state.rules["breakers"]).board[0].why
+    assert not tripped or "uncertain" in board_of(net)[0].why
 
 
 def test_a_missing_price_trips_the_breaker_only_after_a_while() -> None:
@@ -228,8 +226,7 @@ def stopped_env() -> tuple[BreakerEnv, tuple[Decision, ...]]:
 
 def later(net: BreakerEnv) -> tuple[Decision, ...]:
     """Finalize a view after a delay. Eighty such delays outlast an undelivered decision."""
-    for chain in net.chains.values():
-        chain.elapse(MIN_LIFETIME_S // 30)
+    net.elapse(MIN_LIFETIME_S // 30)
     return net.view().decisions
 
 
@@ -277,8 +274,7 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
     }
     assert all(decision.expiry == 0 for decision in decisions)
     net.forged, net.forgers = (), 0
-    for decision in decisions:
-        net.tell(decision)
+    net.tell(*decisions)
     for _ in range(3):
         assert net.view().decisions == ()
         assert net.rules_of() == {TripRule.CURSE}
@@ -309,8 +305,7 @@ def test_in_version_6_a_hub_pause_and_its_grace_period_reach_every_other_chain()
     decisions = net.view().decisions
     assert net.rules_of() == {TripRule.PAUSE}
     assert change_rows(decisions) == {(B, GLOBAL_SCOPE, action, 2) for action in PAUSE}
-    for decision in decisions:
-        net.tell(decision)
+    net.tell(*decisions)
     for _ in range(3):
         assert net.view().decisions == ()
     paused(net.chains[A], now=False, time=10**10)
@@ -318,12 +313,11 @@ def test_in_version_6_a_hub_pause_and_its_grace_period_reach_every_other_chain()
     assert change_rows(decisions) == {
         (B, GLOBAL_SCOPE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}
     }
-    board = decode(net.snapshot.state.rules["breakers"]).board
+    board = board_of(net)
     level, whys = allowed(board, RestrictedAction.LIQUIDATE, [])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
-    for decision in decisions:
-        net.tell(decision)
+    net.tell(*decisions)
     grace = net.parameters.breakers.grace_s
     assert net.view(skip=2 * (grace - 5)).decisions == ()
     decisions = net.view(skip=20).decisions
@@ -336,7 +330,7 @@ def test_in_version_6_a_pause_of_a_non_hub_chain_stays_local() -> None:
     paused(net.chains[B])
     paused(net.chains[B], ETH)
     assert net.view().decisions == ()  # B enforces it itself, and A is not affected
-    board = decode(net.snapshot.state.rules["breakers"]).board
+    board = board_of(net)
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.PAUSE, chain_scope(B))]
     paused(net.chains[A], ETH)
     assert change_rows(net.view().decisions) == {(B, ETH, action, 2) for action in PAUSE}
@@ -377,8 +371,7 @@ def test_a_quorum_extends_a_pause_on_the_chain_until_it_withdraws_its_approval()
     net.approvals = {approvals.pause(B)}
     decisions = net.view().decisions
     assert change_rows(decisions) == {(B, GLOBAL_SCOPE, action, 2) for action in range(3)}
-    for decision in decisions:
-        net.tell(decision)
+    net.tell(*decisions)
     assert (net.view(skip=200).decisions, net.rules_of()) == ((), {TripRule.MEMBERS})
     net.approvals = set()
     assert change_rows(net.view().decisions) == {(B, GLOBAL_SCOPE, at, 0) for at in range(3)}
@@ -418,7 +411,7 @@ def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() 
         net.chains[A].set_balance(INSURANCE, net.token(A), fund * USD)
         net.chains[B].set_position(ALICE, ETH, 100 * UNIT, -209_000 * USD)  # 1,000 left
         net.view()
-        board = decode(net.snapshot.state.rules["breakers"]).board
+        board = board_of(net)
         assert [trip.rule for trip in board] == [TripRule.CASCADE] * tripped
         assert not tripped or "bad debt" in board[0].why
 
@@ -462,10 +455,8 @@ def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:
     net.view()
     assert "Credit" not in kinds(net)
     net.prices[ETH] = net.prices[ETH] * 100 // 120
-    for chain in net.chains.values():
-        chain.elapse(2 * MIN_LIFETIME_S)  # the undelivered stop expires
-    for _ in range(60):
-        net.view()
+    net.elapse(2 * MIN_LIFETIME_S)  # the undelivered stop expires
+    net.pass_views(60)
     assert ALICE in {fields(d)[0] for d in net.sealed if d.kind == "Release"}
 
 
@@ -480,14 +471,7 @@ def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
         net.chains[A].set_position(trader(3), ETH, UNIT // 100, -20 * USD)
         net.view()
         if cursed:
-            graded(
-                net.chains[B],
-                GLOBAL_SCOPE,
-                int(RestrictedAction.SIGN),
-                int(BreakerLevel.CURSED),
-                1,
-                0,
-            )
+            set_signing(net.chains[B], BreakerLevel.CURSED)
         net.request_withdraw(trader(3), A, 49 * USD)
         net.request_credit(trader(3), 100 * USD, A)
         net.request_withdraw(ALICE, A, USD)
@@ -504,14 +488,7 @@ def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
         net.chains[B].set_position(trader(3), ETH, UNIT, -1_000 * USD)  # a gain of 1,000 there
         net.view()
         if cursed:
-            graded(
-                net.chains[B],
-                GLOBAL_SCOPE,
-                int(RestrictedAction.SIGN),
-                int(BreakerLevel.CURSED),
-                1,
-                0,
-            )
+            set_signing(net.chains[B], BreakerLevel.CURSED)
         net.request_withdraw(trader(3), A, 900 * USD)
         net.view()
         assert ("Release" in kinds(net)) != cursed
@@ -539,12 +516,11 @@ def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
     net.deposit(ALICE, A, 100 * USD)
     net.chains[B].add_realised(ALICE, -50 * USD)
     net.chains[B].add_realised(HOUSE, 50 * USD)
-    graded(net.chains[A], GLOBAL_SCOPE, int(RestrictedAction.SIGN), int(BreakerLevel.CURSED), 1, 0)
+    set_signing(net.chains[A], BreakerLevel.CURSED)
     for _ in range(8):
         assert net.view().decisions == ()
-    graded(net.chains[A], GLOBAL_SCOPE, int(RestrictedAction.SIGN), int(BreakerLevel.CLOSED), 1, 0)
-    for _ in range(8):
-        net.view()
+    set_signing(net.chains[A], BreakerLevel.CLOSED)
+    net.pass_views(8)
     assert [decision.kind for decision in net.sealed].count("Transfer") == 1
 
 
@@ -569,7 +545,7 @@ def drained_env(left_ppm: int, **limits: Any) -> ClearingEnv:
 def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends() -> None:
     net = drained_env(600_000)
     scope = net.token(A).rjust(32, b"\0")
-    board = decode(net.snapshot.state.rules["breakers"]).board
+    board = board_of(net)
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.OUTFLOW, scope)]
     assert "are left" in board[0].why
     changes = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
@@ -585,7 +561,7 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
     net.view(skip=20)
     assert "Release" not in kinds(net)
     net.view(skip=2 * net.parameters.breakers.outflow_window_s)
-    assert decode(net.snapshot.state.rules["breakers"]).board == ()
+    assert board_of(net) == ()
     released = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
     assert change_rows(released) == {(A, scope, int(RestrictedAction.WITHDRAW), 0)}
 
@@ -595,7 +571,7 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
 )
 def test_outflow_within_the_limit_trips_nothing(left_ppm: int, limits: dict[str, int]) -> None:
     net = drained_env(left_ppm, **limits)
-    assert decode(net.snapshot.state.rules["breakers"]).board == ()
+    assert board_of(net) == ()
 
 
 def test_withdrawing_and_redepositing_does_not_use_up_the_outflow_limit() -> None:
@@ -608,7 +584,7 @@ def test_withdrawing_and_redepositing_does_not_use_up_the_outflow_limit() -> Non
         for amount in (750_000, 1_000_000):
             net.chains[A].set_balance(trader(50), token, amount * USD)
             net.view()
-            assert decode(net.snapshot.state.rules["breakers"]).board == ()
+            assert board_of(net) == ()
 
 
 def test_breaker_state_of_the_first_release_round_trips() -> None:

@@ -104,8 +104,7 @@ def env() -> ClearingEnv:
     net.deposit(ALICE, A, 1_000 * USD)
     net.deposit(INSURANCE, A, 100 * USD)
     net.request_credit(ALICE, 300 * USD)
-    for decision in net.view().decisions:
-        net.bring(decision)
+    net.run(1)
     net.increase(ALICE, 2 * UNIT)
     net.view()
     net.prices[ETH] = net.prices[ETH] * 99 // 100
@@ -126,8 +125,7 @@ async def test_the_check_passes_and_is_exported_as_metrics() -> None:
         assert faults == ()
         assert "keeper_clearing_faults 0.0" in shown
         assert f"keeper_clearing_checked_view {net.snapshot.header.view}.0" in shown
-        for decision in net.view().decisions:
-            net.bring(decision)
+        net.run(1)
         net.view()
     assert net.balance(HOUSE, A) > 0
 
@@ -228,8 +226,7 @@ def test_updated_sums_equal_those_of_all_accounts(views_between):
         for _ in range(views_between):
             net.deposit(trader(random.randrange(1, 6)), random.choice((A, B)), 20 * USD)
             net.chains[B].add_realised(trader(random.randrange(1, 6)), random.randint(-9, 9) * USD)
-            for decision in net.view().decisions:
-                net.bring(decision)
+            net.run(1)
         inputs = net.setting.network, tables_of(net), net.snapshot.state.rules
         assert clearing_sums(*inputs, legs) == clearing_sums(*inputs)
 

@@ -9,7 +9,7 @@ The model refuses exactly what the contracts refuse; its tokens are counted apar
 so sums can be compared with what really went in and out.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field, replace
@@ -313,6 +313,22 @@ class ClearingEnv:
         self.reveals = {i: set() for i in range(self.members)}
         return self.snapshot
 
+    def pass_views(self, count: int) -> None:
+        """Decide some views, and deliver none of their decisions."""
+        for _ in range(count):
+            self.view()
+
+    def run(self, views: int = 12, kinds: Container[str] | None = None) -> None:
+        """Decide some views, and deliver their decisions of these kinds (by default all)."""
+        for _ in range(views):
+            for decision in self.view().decisions:
+                if kinds is None or decision.kind in kinds:
+                    self.bring(decision)
+
+    def elapse(self, span: int) -> None:
+        for chain in self.chains.values():
+            chain.elapse(span)
+
     def pause(self, seconds: int) -> None:
         """Let time pass on every chain, without blocks or views."""
         for chain in self.chains.values():
@@ -411,6 +427,9 @@ class ClearingEnv:
 
     def balance(self, account: bytes, chain: ChainId, asset: bytes = USDC) -> int:
         return self.chains[chain].balances.get((account, self.token(chain, asset)), 0)
+
+    def wealth(self, account: bytes) -> int:
+        return self.balance(account, A) + self.balance(account, B)
 
     def request_withdraw(
         self, account: bytes, chain: ChainId, amount: int, asset: bytes = USDC

@@ -65,8 +65,7 @@ def test_a_decision_that_keepers_dropped_is_rejected_on_chain(
     env.request_withdraw(ALICE, A, 10 * USD)
     (release,) = env.view().decisions
     while release in env.snapshot.state.outstanding:
-        for chain in env.chains.values():
-            chain.elapse(7)
+        env.elapse(7)
         env.view()
     with pytest.raises(Refused, match="decision expired"):
         env.bring(release)

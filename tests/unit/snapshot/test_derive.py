@@ -103,8 +103,7 @@ def test_a_rule_that_raises_is_reported_and_the_others_go_on():
 @pytest.mark.parametrize(
     ("logged", "life", "taken_back"), [(True, 60, True), (False, 10**9, True), (False, 60, False)]
 )
-def test_a_forged_credit_is_replaced_by_zero(logged, life, taken_back):
-    env = ClearingEnv()
+def test_a_forged_credit_is_replaced_by_zero(env, logged, life, taken_back):
     env.chains[B].table = FOLDING
     set_credit(env, ALICE, 10**9 * USD, 5, env.chains[B].now + life)
     if logged:
@@ -126,8 +125,7 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     assert rotation.rotation_of(env.view().state).stolen == (() if honest else (1,))
 
 
-def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal():
-    env = ClearingEnv()
+def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal(env):
     set_credit(env, HOUSE, 0, 1, env.chains[B].now + 60)
     env.deposit(ALICE, A, 1_000 * USD)
     env.chains[B].set_position(ALICE, next(iter(env.prices)), 10**8, -2_000 * USD)
@@ -137,8 +135,7 @@ def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal():
 
 
 @pytest.mark.parametrize(("filler", "paid"), [(ALICE, True), (bytes(32), False)])
-def test_no_transfer_pays_the_zero_account_because_the_vault_rejects_it(filler, paid):
-    env = ClearingEnv()
+def test_no_transfer_pays_the_zero_account_because_the_vault_rejects_it(env, filler, paid):
     env.deposit(HOUSE, B, 1_000 * USD)
     for account, total in ((filler, 5 * USD), (HOUSE, -5 * USD)):
         env.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], total)

@@ -60,8 +60,7 @@ def test_a_paid_release_counts_as_executed():
     assert env.view().cache.context.executed == (release,)
 
 
-def test_an_undelivered_credit_ends_with_a_newer_request():
-    env = ClearingEnv()
+def test_an_undelivered_credit_ends_with_a_newer_request(env):
     env.deposit(ALICE, A, 40_000 * USD)
     for limit in (1_000 * USD, 0):
         env.request_credit(ALICE, limit)

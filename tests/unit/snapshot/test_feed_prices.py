@@ -31,7 +31,6 @@ from tests.support.models.clearing import (
     WETH,
     A,
     B,
-    ClearingEnv,
     trader,
 )
 
@@ -131,8 +130,7 @@ def test_the_client_computes_the_members_price(second, is_excluded, expected):
 
 
 @pytest.mark.parametrize("savers", [0, 40])
-def test_an_account_must_be_unhealthy_at_both_of_two_feeds(savers):
-    env = ClearingEnv()
+def test_an_account_must_be_unhealthy_at_both_of_two_feeds(env, savers):
     for number in range(2 + savers):
         env.deposit(trader(number), A, 500 * USD)
     for number, paid in enumerate((20_000, 22_000)):

@@ -9,8 +9,7 @@ from keeper.snapshot.clearing.outstanding import deduct_releases
 from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
 
 
-def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch):
-    env = ClearingEnv()
+def test_a_request_for_credit_reads_only_the_payments_of_its_account(env, monkeypatch):
     for number in range(5):
         env.deposit(trader(number), A, 1_000 * USD)
         env.request_withdraw(trader(number), A, 900 * USD)

@@ -61,10 +61,7 @@ def liquidate_and_settle(env):
     env.pause(env.competition.awards[0].start - env.chains[B].now)
     for award in (decision for decision in env.sealed if decision.kind == "Award"):
         env.execute(award, keeper)
-    for _ in range(20):
-        for decision in env.view().decisions:
-            if decision.kind == "Transfer":
-                env.bring(decision)
+    env.run(20, ["Transfer"])
 
 
 def cover_of(env):

@@ -46,8 +46,7 @@ def stored_by(env, rule_set, rules=None, **changes):
     env.snapshot = replace(env.snapshot, state=state, book=NO_BOOK, cache=None)
 
 
-def test_a_rule_that_an_older_state_lacks_starts_from_its_initial_state():
-    env = ClearingEnv()
+def test_a_rule_that_an_older_state_lacks_starts_from_its_initial_state(env):
     env.view()
     env.setting = replace(env.setting, rules=(*env.rules, PayoutRule()))
     stored_by(env, 1)
@@ -92,8 +91,7 @@ def test_doctor_fails_for_a_home_with_the_state_of_a_later_release(tmp_path):
         assert len(check_stored_state(file)) == rule_set - RULE_SET
 
 
-def test_the_empty_accounts_of_the_first_release_leave_the_registry():
-    env = ClearingEnv()
+def test_the_empty_accounts_of_the_first_release_leave_the_registry(env):
     env.deposit(ALICE, A, 1_000 * USD)
     entry = env.view().state.registry[ALICE]
     empty = {trader(at): RegisteredAccount(at - 2, 3, bytes(32)) for at in (2, 3)}
@@ -101,17 +99,14 @@ def test_the_empty_accounts_of_the_first_release_leave_the_registry():
     assert dict(env.view().state.registry.items()) == {ALICE: entry}
 
 
-def test_no_borrowing_fee_is_charged_for_the_time_before_the_upgrade():
-    env = ClearingEnv()
+def test_no_borrowing_fee_is_charged_for_the_time_before_the_upgrade(env):
     for account in (HOUSE, ALICE):
         env.deposit(account, A, 10_000 * USD)
     env.chains[B].set_position(ALICE, ETH, 10 * UNIT, -20_000 * USD)
 
     def paid_after(seconds):
         env.pause(seconds)
-        for _ in range(12):
-            for decision in env.view().decisions:
-                env.bring(decision)
+        env.run(12)
         return 10_000 * USD - env.balance(ALICE, A)
 
     paid_after(0)

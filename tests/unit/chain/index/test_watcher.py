@@ -30,8 +30,9 @@ from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
-from tests.support.blocks import in_background
+from tests.support.blocks import in_background, raises_fault
 from tests.support.peers.fleet import committee_of, seed_of
+from tests.unit.chain.index.test_table import start_briefly
 
 CHAIN = ChainId(7)
 FEED = Feed(symbol("ETH-USD"), b"\xfe" * 20)
@@ -100,12 +101,6 @@ async def test_a_round_has_the_time_of_its_observation_but_none_after_its_arriva
     async with watched(chain) as watcher:
         await watcher.refresh()
         assert [chain.answer[1] - one.observed_at for one in watcher.rounds] == [age_s]
-
-
-async def start_briefly(watcher: Watcher) -> None:
-    """Stop a watcher before its first request."""
-    with trio.move_on_after(0):
-        await watcher.run()
 
 
 async def test_a_cancelled_refresh_still_updates_the_prices(chain) -> None:
@@ -183,9 +178,8 @@ async def test_an_ancestor_with_another_number_is_refused(chain) -> None:
         forged = await chain.block(final.hash)
         assert forged is not None
         chain.forged[final.hash] = replace(forged, ref=replace(forged.ref, number=2**40))
-        with pytest.raises(RemoteFault) as caught:
+        with raises_fault(Reason.MALFORMED):
             await chain.ancestors(final, first)
-        assert caught.value.reason is Reason.MALFORMED
 
 
 async def until(holds: Callable[[], bool]) -> None:

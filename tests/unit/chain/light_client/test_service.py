@@ -1,6 +1,7 @@
 """The service that follows a beacon node: catching up, anchoring and error reports."""
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 import trio
@@ -9,7 +10,6 @@ from keeper.chain.evm.codec import header
 from keeper.chain.finality import LightClientFinality
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.service import LightClientService, UpdateSource
-from keeper.chain.light_client.ssz import Bootstrap, Update
 from keeper.chain.light_client.trust import TrustedState, TrustStore
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -31,6 +31,12 @@ def _service(
     return LightClientService(
         CHAIN, source or env, spec, trusted, lambda: env.now, book, stall_slots=stall_slots
     )
+
+
+async def _started(env: BeaconEnv, *arguments: Any, **options: Any) -> LightClientService:
+    service = _service(env, *arguments, **options)
+    await service.step(env.header)
+    return service
 
 
 @pytest.fixture(params=[None, 0, 5], ids=["fulu", "gloas", "across_the_fork"])
@@ -56,8 +62,7 @@ async def test_the_service_follows_over_periods_and_anchors_the_newest_final_blo
 
 
 async def test_the_service_catches_up_after_a_long_downtime(env: BeaconEnv) -> None:
-    service = _service(env)
-    await service.step(env.header)
+    service = await _started(env)
     env.grow(64 * 5 + 20)
     await service.step(env.header)
     assert service.last_error == ""
@@ -67,8 +72,7 @@ async def test_the_service_catches_up_after_a_long_downtime(env: BeaconEnv) -> N
 
 async def test_an_update_ahead_of_the_local_clock_is_retried(env: BeaconEnv) -> None:
     """The newest update is refused as too early, and taken once this node is in its slot, too."""
-    service = _service(env)
-    await service.step(env.header)
+    service = await _started(env)
     for _ in range(3):
         env.grow(16)
         env.now -= 1
@@ -82,15 +86,13 @@ async def test_an_update_ahead_of_the_local_clock_is_retried(env: BeaconEnv) -> 
 
 
 async def test_a_wrong_trusted_root_gives_no_anchor(env: BeaconEnv) -> None:
-    service = _service(env, root=bytes(31) + b"\1")
-    await service.step(env.header)
+    service = await _started(env, root=bytes(31) + b"\1")
     assert service.health().reason is Reason.ENDPOINT_DOWN
     assert service.anchor() is None
 
 
 async def test_a_stalled_chain_is_reported_until_it_finalizes_again(env: BeaconEnv) -> None:
-    service = _service(env)
-    await service.step(env.header)
+    service = await _started(env)
     env.beacon.faults.stalled = True
     anchor = service.anchor()
     env.grow(20)
@@ -115,8 +117,7 @@ async def test_a_stalled_chain_is_reported_until_it_finalizes_again(env: BeaconE
 async def test_a_faulty_chain_moves_no_anchor(
     env: BeaconEnv, fault: str, value: int, reason: Reason
 ) -> None:
-    service = _service(env, stall_slots=1_000)
-    await service.step(env.header)
+    service = await _started(env, stall_slots=1_000)
     await service.step(env.header)
     setattr(env.beacon.faults, fault, value)
     env.grow(2)
@@ -132,14 +133,10 @@ class Dead:
 
     name = "dead"
 
-    async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
+    async def bootstrap(self, *_: object) -> Any:
         raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, "connection refused")
 
-    async def updates(self, first: int, count: int, size: int) -> list[Update]:
-        raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, "connection refused")
-
-    async def finality_update(self, size: int) -> Update:
-        raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, "connection refused")
+    updates = finality_update = bootstrap
 
 
 class Switch:
@@ -159,8 +156,7 @@ async def test_a_silent_node_stays_reported_during_the_next_poll(
         await trio.sleep_forever()
 
     source = Switch(env)
-    service = _service(env, source=source)
-    await service.step(env.header)
+    service = await _started(env, source=source)
     source.updates = source.finality_update = silence
     await service.step(env.header)
     with trio.move_on_after(1):
@@ -191,10 +187,8 @@ async def test_finality_advances_and_the_fault_is_shown_while_updates_fail(env):
 
 
 async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) -> None:
-    service = _service(env, source=(switch := Switch(env)))
-    await service.step(env.header)
-    dead = _service(env, source=Dead())
-    await dead.step(env.header)
+    service = await _started(env, source=(switch := Switch(env)))
+    dead = await _started(env, source=Dead())
     assert dead.last_error == "endpoint_down: dead: connection refused"
     switch.node = Dead()
     await service.step(env.header)
@@ -207,13 +201,11 @@ async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) ->
 async def test_a_restart_resumes_from_the_stored_state(env: BeaconEnv) -> None:
     """The old root's bootstrap is no longer served, and a period has passed."""
     store, root = Store(":memory:"), env.final().root
-    service = _service(env, root, store=store)
-    await service.step(env.header)
+    service = await _started(env, root, store=store)
     env.grow(70)
     await service.step(env.header)
     before = service.anchor()
-    again = _service(env, root, source=(switch := Switch(Dead())), store=store)
-    await again.step(env.header)
+    again = await _started(env, root, source=(switch := Switch(Dead())), store=store)
     assert again.anchor() == before
     switch.node = env
     env.grow(5)
@@ -227,8 +219,7 @@ async def test_another_trusted_root_starts_anew(env: BeaconEnv) -> None:
     store = Store(":memory:")
     await _service(env, store=store).step(env.header)
     env.grow(20)
-    other = _service(env, source=Dead(), store=store)
-    await other.step(env.header)
+    other = await _started(env, source=Dead(), store=store)
     assert other.anchor() is None
 
 
@@ -237,8 +228,7 @@ async def test_stored_trust_expires_too(env: BeaconEnv) -> None:
     await _service(env, root, store=store).step(env.header)
     env.beacon.faults.stalled = True
     env.now += env.beacon.spec.trusting_slots
-    again = _service(env, root, store=store)
-    await again.step(env.header)
+    again = await _started(env, root, store=store)
     assert again.health().reason is Reason.TRUST_EXPIRED
     assert again.anchor() is None
 
@@ -252,8 +242,7 @@ async def test_an_equivocation_is_remembered_across_a_restart(env: BeaconEnv) ->
     assert service.health().reason is Reason.EQUIVOCATION
     env.beacon.faults.equivocating = False
     env.grow(9)
-    again = _service(env, root, store=store)
-    await again.step(env.header)
+    again = await _started(env, root, store=store)
     assert again.health().reason is Reason.EQUIVOCATION
     assert again.client is not None
     assert service.client is not None
@@ -264,12 +253,10 @@ async def test_an_equivocation_is_remembered_across_a_restart(env: BeaconEnv) ->
 @pytest.mark.parametrize("column", ["header", "current", "next", "first"])
 async def test_a_corrupt_row_is_discarded(env: BeaconEnv, column: str) -> None:
     store, root = Store(":memory:"), env.final().root
-    service = _service(env, root, store=store)
-    await service.step(env.header)
+    service = await _started(env, root, store=store)
     with store.durable() as rows:
         rows.execute(f"UPDATE light_client SET {column} = x'00'")
-    again = _service(env, root, store=store)
-    await again.step(env.header)
+    again = await _started(env, root, store=store)
     assert again.last_error == ""
     assert again.anchor() == service.anchor(), "proven again from the root"
 
@@ -300,8 +287,7 @@ async def test_a_refused_connection_is_an_endpoint_fault() -> None:
 async def test_a_withheld_execution_header_keeps_the_old_anchor_and_is_reported() -> None:
     env = BeaconEnv(gloas_epoch=0)
     env.grow(30)
-    service = _service(env)
-    await service.step(env.header)
+    service = await _started(env)
     anchor = service.anchor()
     assert anchor is not None
     env.grow(16)

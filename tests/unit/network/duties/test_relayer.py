@@ -95,15 +95,29 @@ def env(views: int, per_view: int) -> tuple[CountingArchive, list[Snapshot]]:
     return archive, snapshots
 
 
-def sole_relayer(archive: Archive, chain: Any) -> DecisionRelayer:
-    authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
-    return DecisionRelayer(SPEC, authorizations, chain, 0, 1, Metrics(), trio.current_time)
+def sealed(views: int, per_view: int) -> tuple[CountingArchive, list[Snapshot]]:
+    archive, snapshots = env(views, per_view)
+    for view in range(1, views + 1):
+        archive.add_seal(view, (1, 2, 3), 0)
+    return archive, snapshots
+
+
+def relayer_of(archive, chain, me=0, members=1, spec=SPEC, **options) -> DecisionRelayer:
+    authorizations = Authorizations(spec, archive, MemoryLog(), {}, chain)
+    parts = spec, authorizations, chain, me, members, Metrics(), trio.current_time
+    return DecisionRelayer(*parts, **options)
+
+
+async def run_for(relayer: DecisionRelayer, snapshot: Snapshot, seconds: float) -> None:
+    relayer.on_final(snapshot)
+    with trio.move_on_after(seconds):
+        await relayer.run()
 
 
 async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: object) -> None:
     archive, snapshots = env(5, 60)
     chain = Chain()
-    relayer = sole_relayer(archive, chain)
+    relayer = relayer_of(archive, chain)
     async with in_background(relayer.run):
         for snapshot in snapshots:
             relayer.on_final(snapshot)
@@ -132,8 +146,7 @@ async def test_decisions_are_relayed_with_votes_after_a_stolen_key_is_revoked(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Calls that differ in their seal or deadline must not share a task key."""
-    archive, (snapshot,) = env(1, 3)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 3)
     decision, two, three = decisions_of(1, 3)
     waiting = [decision, two, replace(three, expiry=901)]
     snapshot = replace(snapshot, decisions=tuple(waiting))
@@ -177,16 +190,12 @@ async def test_decisions_are_relayed_with_votes_after_a_stolen_key_is_revoked(
 
 
 async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: object) -> None:
-    archive, snapshots = env(40, 3)
-    for view in range(1, 41):
-        archive.add_seal(view, (1, 2, 3), 0)
+    archive, snapshots = sealed(40, 3)
     waiting = decisions_of(7, 3)
     agreed = replace(snapshots[-1].state, outstanding=tuple(waiting))
     chain = Chain()
-    again = sole_relayer(archive, chain)
-    again.on_final(replace(snapshots[-1], state=agreed, decisions=()))
-    with trio.move_on_after(5):
-        await again.run()
+    again = relayer_of(archive, chain)
+    await run_for(again, replace(snapshots[-1], state=agreed, decisions=()), 5)
     assert archive.reads == {7: 1}
     assert len(chain.begun) == 3
 
@@ -195,8 +204,7 @@ async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: obje
 async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     autojump_clock, monkeypatch, reason, sent
 ):
-    archive, (snapshot,) = env(1, 1)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 1)
     votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
     voted = SealedView(SPEC.id, archive.get(1), votes)
     monkeypatch.setattr(authorization, "voted_view", lambda *_: voted)
@@ -208,12 +216,8 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
         requests.append(request)
         return TaskOutcome(request.key, Status.REFUSED, detail=reason)
 
-    chain = SimpleNamespace(submit=submit)
-    authorizations = Authorizations(spec, archive, MemoryLog(), {}, chain)
-    relayer = DecisionRelayer(spec, authorizations, chain, 0, 1, Metrics(), trio.current_time)
-    relayer.on_final(snapshot)
-    with trio.move_on_after(0.5):
-        await relayer.run()
+    relayer = relayer_of(archive, SimpleNamespace(submit=submit), spec=spec)
+    await run_for(relayer, snapshot, 0.5)
     assert [request.to for request in requests] == [VAULT, b"\x44" * 20, VAULT][:sent]
     (decision,) = snapshot.decisions
     stored = voted.prove(decision.leaf)
@@ -224,18 +228,14 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
 
 
 def member_of_four(archive, me, submit):
-    chain = SimpleNamespace(submit=submit)
-    authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
-    return DecisionRelayer(SPEC, authorizations, chain, me, 4, Metrics(), trio.current_time)
+    return relayer_of(archive, SimpleNamespace(submit=submit), me, 4)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("running", [4, 3])
 async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_clock, running):
     """Each member gets 16 decisions mined in 2 s, so 500 take far longer than one plain turn."""
-    archive, snapshots = env(5, 100)
-    for view in range(1, 6):
-        archive.add_seal(view, (1, 2, 3), 0)
+    archive, snapshots = sealed(5, 100)
     last, submitted = snapshots[-1], Counter()
     left = {keccak(decision.leaf + last.root): decision for decision in last.state.outstanding}
 
@@ -265,8 +265,7 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
 
 
 async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_times(autojump_clock):
-    archive, (snapshot,) = env(1, 1)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 1)
     attempts = []
 
     async def submit(request, *, wait_for_finality=True):
@@ -274,16 +273,13 @@ async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_time
         return TaskOutcome(request.key, Status.REFUSED, detail="vault: decision used")
 
     relayer = member_of_four(archive, 0, submit)
-    relayer.on_final(snapshot)
-    with trio.move_on_after(1_200):
-        await relayer.run()
+    await run_for(relayer, snapshot, 1_200)
     assert attempts[1] - attempts[0] <= 17
     assert 8 <= len(attempts) <= 13
 
 
 async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
-    archive, (snapshot,) = env(1, 3)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 3)
     attempts = Counter()
     causes = ["only once", *["vault: paused"] * 3, *["vault: decision used"] * 2]
     causes += ["awards: task is done"] * 2
@@ -305,8 +301,7 @@ async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
 async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
     autojump_clock, starts_in_s, sent_after_s
 ):
-    archive, (snapshot,) = env(1, 1)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 1)
     spec, sent = SPEC, []
     start = (spec.genesis_time_ms + snapshot.header.tick * spec.tick_ms) // 1000 + starts_in_s
     task = LiquidationTask(
@@ -319,23 +314,17 @@ async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
         sent.append(trio.current_time())
         return TaskOutcome(request.key, Status.SUCCEEDED)
 
-    chain = SimpleNamespace(submit=submit)
-    authorizations = Authorizations(spec, archive, MemoryLog(), {}, chain)
-    relayer = DecisionRelayer(spec, authorizations, chain, 0, 1, Metrics(), trio.current_time)
-    relayer.on_final(replace(snapshot, state=replace(snapshot.state, rules=rules)))
-    with trio.move_on_after(10):
-        await relayer.run()
+    relayer = relayer_of(archive, SimpleNamespace(submit=submit), spec=spec)
+    await run_for(relayer, replace(snapshot, state=replace(snapshot.state, rules=rules)), 10)
     assert sent[0] == sent_after_s
 
 
 async def test_a_header_that_was_not_mined_is_posted_again(autojump_clock):
-    archive, _ = env(1, 0)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, _ = sealed(1, 0)
     outcomes = [TaskOutcome(b"", Status.DROPPED), TaskOutcome(b"", Status.SUCCEEDED)]
     executor = Mock(submit=AsyncMock(side_effect=outcomes))
     spec = replace(SPEC, chains=(replace(SPEC.chain(CHAIN), contracts=(("Snapshots", VAULT),)),))
-    authorizations = Authorizations(spec, archive, MemoryLog(), {}, executor)
-    relayer = DecisionRelayer(spec, authorizations, executor, 0, 1, Metrics(), trio.current_time)
+    relayer = relayer_of(archive, executor, spec=spec)
     async with in_background(relayer.run):
         for attempts in (1, 2, 2):
             relayer.on_seal(1)
@@ -346,8 +335,7 @@ async def test_a_header_that_was_not_mined_is_posted_again(autojump_clock):
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_an_expired_decision_is_relayed_when_it_is_made_again(autojump_clock, restarts):
     """The view that drops it makes it again, with the same leaf and a later expiry."""
-    archive, (snapshot,) = env(1, 1)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 1)
     ledger, deadlines = TransactionLedger(Store(":memory:")), set()
 
     async def submit(request, *, wait_for_finality):
@@ -356,13 +344,13 @@ async def test_an_expired_decision_is_relayed_when_it_is_made_again(autojump_clo
         return TaskOutcome(request.key, Status.DROPPED)
 
     chain = SimpleNamespace(submit=submit)
-    relayer = sole_relayer(archive, chain)
+    relayer = relayer_of(archive, chain)
     for expiry in (900, 2_700):
         outstanding = (replace(snapshot.decisions[0], expiry=expiry),)
-        relayer = sole_relayer(archive, chain) if restarts else relayer
-        relayer.on_final(replace(snapshot, state=replace(snapshot.state, outstanding=outstanding)))
-        with trio.move_on_after(10):
-            await relayer.run()
+        relayer = relayer_of(archive, chain) if restarts else relayer
+        await run_for(
+            relayer, replace(snapshot, state=replace(snapshot.state, outstanding=outstanding)), 10
+        )
     assert deadlines == {900, 2_700}
 
 
@@ -383,14 +371,9 @@ async def relay(decisions, chain, me=0, **checks):
     archive = CountingArchive()
     archive.add(keccak(b"view"), snapshot, 1)
     archive.add_seal(1, (1, 2, 3), 0)
-    authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
     allowance = StandbyAllowance(lambda _, payee: payee == OWN, **checks)
-    relayer = DecisionRelayer(
-        SPEC, authorizations, chain, me, 1, Metrics(), trio.current_time, allowance=allowance
-    )
-    relayer.on_final(snapshot)
-    with trio.move_on_after(90):
-        await relayer.run()
+    relayer = relayer_of(archive, chain, me, allowance=allowance)
+    await run_for(relayer, snapshot, 90)
     sent = {request.key: request for request in chain.begun}.values()
     return Counter("own" if OWN in one.data else one.why.removeprefix("relay ") for one in sent)
 
@@ -454,12 +437,10 @@ async def test_a_curse_is_relayed_after_its_chain_was_halted_for_an_hour(autojum
     archive, chain = CountingArchive(), Chain()
     archive.add(b"digest", snapshot, 1)
     archive.add_seal(1, (1, 2, 3), 0)
-    relayer = sole_relayer(archive, chain)
+    relayer = relayer_of(archive, chain)
     for seconds in (0, 3_600, 3_660):
         tick = snapshot.header.tick + seconds * 1000 // SPEC.tick_ms
-        relayer.on_final(replace(snapshot, header=replace(snapshot.header, tick=tick)))
-        with trio.move_on_after(100):
-            await relayer.run()
+        await run_for(relayer, replace(snapshot, header=replace(snapshot.header, tick=tick)), 100)
     first, second = {request.key: request.deadline for request in chain.begun}.values()
     assert second == first + 3_600
 
@@ -489,8 +470,7 @@ async def test_a_heartbeat_passes_decisions_that_wait_for_lower_fees(autojump_cl
 async def test_a_decision_is_pending_with_its_refusal_until_it_is_done(
     autojump_clock, details, causes
 ):
-    archive, (snapshot,) = env(1, 1)
-    archive.add_seal(1, (1, 2, 3), 0)
+    archive, (snapshot,) = sealed(1, 1)
     answers = iter(details)
 
     async def submit(request, *, wait_for_finality):
@@ -502,10 +482,8 @@ async def test_a_decision_is_pending_with_its_refusal_until_it_is_done(
         await trio.sleep_forever()
 
     chain = SimpleNamespace(submit=submit, wait=never_final)
-    relayer = sole_relayer(archive, chain)
-    relayer.on_final(snapshot)
-    with trio.move_on_after(60):
-        await relayer.run()
+    relayer = relayer_of(archive, chain)
+    await run_for(relayer, snapshot, 60)
     assert [work.cause for work in relayer.pending()] == causes
 
 

@@ -95,6 +95,10 @@ class WatchedEnv(OrderEnv):
             self.execute(award, fields(award)[6][0])
         self.view()
 
+    def pay(self, order: bytes, to: bytes) -> None:
+        closed = "Closed(bytes32,address,uint256)"
+        self.chains[A].log("Intents", closed, [order], ["address", "uint256"], to, 1_000 * USD)
+
     def relay(self, kind: str) -> None:
         for decision in self.made(kind):
             if decision.leaf not in self.chains[decision.chain].used:
@@ -194,8 +198,7 @@ def test_a_filler_earns_the_spread_less_its_rebate_when_the_origin_pays(env, fil
     (row,) = env.rows()
     assert (row["kind"], row["stage"], row["chain"]) == ("order", "executed", f"chain {B}")
     assert env.scores()[FIRST] == (1, 0, 0)
-    closed = "Closed(bytes32,address,uint256)"
-    env.chains[A].log("Intents", closed, [order], ["address", "uint256"], filler, 1_000 * USD)
+    env.pay(order, filler)
     env.view()
     (row,) = env.rows()
     assert (row["stage"], row["payment_chain"]) == ("paid", f"chain {A}")
@@ -240,8 +243,7 @@ def test_an_auction_that_ends_behind_many_newer_awards_is_still_shown(env):
     order = env.awarded({SECOND: USD})
     env.fill(order, OUTSIDER)
     env.auction({FIRST: dict.fromkeys(env.fall(MAX_KEPT), 20 * USD)})
-    closed = "Closed(bytes32,address,uint256)"
-    env.chains[A].log("Intents", closed, [order], ["address", "uint256"], OUTSIDER, 1_000 * USD)
+    env.pay(order, OUTSIDER)
     env.view()
     assert (env.rows()[-1]["kind"], env.rows()[-1]["stage"]) == ("order", "paid")
 
@@ -348,8 +350,7 @@ def test_a_delivery_without_an_auction_counts_once_its_keeper_has_named_its_paye
         env.open(life_s=1, user=payee(SECOND)): payee(SECOND),  # a refund
     }
     for order, to in paid.items():
-        closed = "Closed(bytes32,address,uint256)"
-        env.chains[A].log("Intents", closed, [order], ["address", "uint256"], to, 1_000 * USD)
+        env.pay(order, to)
     env.board.on_lost_race()
     env.view()
     env.start(env.store)
@@ -376,7 +377,6 @@ def test_the_own_row_shows_a_delivery_until_its_payment_is_final():
         return row["net_uusd"], row["unranked_uusd"]
 
     assert own_row() == (0, 10 * USD)
-    closed = "Closed(bytes32,address,uint256)"
-    env.chains[A].log("Intents", closed, [order], ["address", "uint256"], payee(FIRST), 1_000 * USD)
+    env.pay(order, payee(FIRST))
     env.view()
     assert own_row() == (10 * USD, 0)

@@ -9,9 +9,7 @@ def test_only_a_named_account_gets_its_share_of_a_pool():
     env.deposit(HOUSE, B, 10_000 * USD)
     env.deposit(lender, A, 5_000 * USD)
     env.request_pool(lender, lend=2_000 * USD)
-    for _ in range(16):
-        for decision in env.view().decisions:
-            env.bring(decision)
+    env.run(16)
     own, other, unnamed = (
         pool_statuses(env.setting, env.snapshot, account)[-1].json()
         for account in (lender, trader(2), None)

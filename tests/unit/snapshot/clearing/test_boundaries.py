@@ -20,23 +20,13 @@ from tests.support.models.clearing import (
 )
 
 ALICE, BOB, LENA = trader(1), trader(2), trader(3)
-
-
-def run(env, views, kinds=("Transfer", "Credit", "Release")):
-    for _ in range(views):
-        for decision in env.view().decisions:
-            if decision.kind in kinds:
-                env.bring(decision)
-
-
-def wealth(env, account):
-    return env.balance(account, A) + env.balance(account, B)
+PAYMENTS = ("Transfer", "Credit", "Release")
 
 
 def opened(env, account, collateral, size):
     env.deposit(account, A, collateral * USD)
     env.request_credit(account, abs(size) * 100 * USD + USD)
-    run(env, 2)
+    env.run(2, PAYMENTS)
     env.increase(account, size * UNIT)
 
 
@@ -52,46 +42,41 @@ def test_without_a_pool_an_uninsured_loss_is_shared_by_the_winners():
         opened(env, account, 500 * abs(size), size)
     env.prices[ETH] = 1_300 * E8
     assert env.close(ALICE) == -1_400 * USD
-    for chain in env.chains.values():
-        chain.elapse(env.parameters.clearing.credit_blocks + 1)
-    run(env, 30, ["Transfer"])
-    assert [wealth(env, account) for account in (ALICE, BOB, LENA)] == [0, 400 * USD, 1_200 * USD]
+    env.elapse(env.parameters.clearing.credit_blocks + 1)
+    env.run(30, ["Transfer"])
+    assert [env.wealth(account) for account in (ALICE, BOB, LENA)] == [0, 400 * USD, 1_200 * USD]
 
 
-def test_a_profit_is_paid_in_other_tokens_without_a_haircut():
-    env = ClearingEnv()
+def test_a_profit_is_paid_in_other_tokens_without_a_haircut(env):
     env.deposit(HOUSE, A, 10**18, WETH)
     opened(env, ALICE, 1_000, 1)
     env.prices[ETH] = 2_200 * E8
     env.close(ALICE)
-    run(env, 20, ["Transfer"])
+    env.run(20, ["Transfer"])
     assert env.balance(ALICE, A, WETH) == 10**17
 
 
-def test_a_pools_credit_stays_covered_until_it_expires_or_is_replaced():
-    env = ClearingEnv()
+def test_a_pools_credit_stays_covered_until_it_expires_or_is_replaced(env):
     env.bond_members()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
-    run(env, 14)
+    env.run(14, PAYMENTS)
     limit = env.chains[B].credits[HOUSE][0]
     assert limit > 3_000 * USD
     env.request_pool(LENA, part=10**6)
-    run(env, 20, ["Transfer"])  # the smaller credit is never delivered
-    assert wealth(env, HOUSE) >= limit
+    env.run(20, ["Transfer"])  # the smaller credit is never delivered
+    assert env.wealth(HOUSE) >= limit
 
 
-def test_an_account_with_a_position_lends_only_its_free_collateral():
-    env = ClearingEnv()
+def test_an_account_with_a_position_lends_only_its_free_collateral(env):
     opened(env, ALICE, 1_000, 1)
     for dollars in (950, 700):
         env.request_pool(ALICE, lend=dollars * USD)
-        run(env, 14)
-    assert wealth(env, ALICE) == 300 * USD
+        env.run(14, PAYMENTS)
+    assert env.wealth(ALICE) == 300 * USD
 
 
-def test_a_release_in_flight_reduces_what_the_next_one_may_take():
-    env = ClearingEnv()
+def test_a_release_in_flight_reduces_what_the_next_one_may_take(env):
     env.deposit(ALICE, B, 1_000 * USD)
     opened(env, ALICE, 1_000, 1)
     env.request_withdraw(ALICE, A, 1_000 * USD)
@@ -102,8 +87,7 @@ def test_a_release_in_flight_reduces_what_the_next_one_may_take():
     assert [decision.kind for decision in env.view().decisions] == ["Release"]
 
 
-def test_the_clearing_sums_count_every_accounts_collateral():
-    env = ClearingEnv()
+def test_the_clearing_sums_count_every_accounts_collateral(env):
     env.deposit(ALICE, A, 7 * USD)
     env.deposit(BOB, B, 5 * USD)
     env.deposit(BOB, B, 10**18, WETH)
@@ -117,8 +101,7 @@ def test_the_clearing_sums_count_every_accounts_collateral():
     )
 
 
-def test_a_credit_that_is_being_revoked_is_not_also_renewed_in_the_same_view():
-    env = ClearingEnv()
+def test_a_credit_that_is_being_revoked_is_not_also_renewed_in_the_same_view(env):
     env.deposit(ALICE, A, 1_000 * USD)
     too_late = env.chains[B].now + 10**7
     signature, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
@@ -150,24 +133,21 @@ def test_the_exposure_to_bridges_is_the_collateral_and_not_the_positions():
     assert seen[-1] == 3_000 * USD
 
 
-def test_collateral_that_secures_an_unused_credit_cannot_be_lent():
-    env = ClearingEnv()
+def test_collateral_that_secures_an_unused_credit_cannot_be_lent(env):
     env.deposit(ALICE, A, 1_000 * USD)
     env.request_credit(ALICE, 400 * USD)
-    run(env, 2)
+    env.run(2, PAYMENTS)
     env.request_pool(ALICE, lend=900 * USD)
-    run(env, 14)
-    assert wealth(env, ALICE) == 1_000 * USD
+    env.run(14, PAYMENTS)
+    assert env.wealth(ALICE) == 1_000 * USD
 
 
-def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
-    env = ClearingEnv()
+def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position(env):
     env.deposit(ALICE, A, 1_000 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.chains[B].add_realised(ALICE, -300 * USD)
     env.chains[B].add_realised(HOUSE, 300 * USD)
     env.request_pool(ALICE, lend=900 * USD)
-    for chain in env.chains.values():
-        chain.elapse(10)  # the loss and the request are first seen in one netting window
-    run(env, 14)
-    assert wealth(env, ALICE) == 700 * USD
+    env.elapse(10)  # the loss and the request are first seen in one netting window
+    env.run(14, PAYMENTS)
+    assert env.wealth(ALICE) == 700 * USD

@@ -30,9 +30,7 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
     env.deposit(pool_account(NETWORK, B), A, 100_000 * USD)
     env.deposit(alice, A, 1_000 * USD)
     env.request_credit(alice, 400 * USD)
-    for _ in range(2):
-        for decision in env.view().decisions:
-            env.bring(decision)
+    env.run(2)
     env.increase(alice, UNIT)
     for number in range(DUST):
         env.deposit(trader(1_000 + number), A, 1)
@@ -51,8 +49,7 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
     assert 0 < len(evaluated) < DUST // 5
 
 
-def test_dust_and_emptied_accounts_leave_the_agreed_state() -> None:
-    env = ClearingEnv()
+def test_dust_and_emptied_accounts_leave_the_agreed_state(env) -> None:
     for number in range(9):
         env.deposit(trader(number), A, USD if number < 6 else USD - 1)
     env.view()
@@ -63,16 +60,14 @@ def test_dust_and_emptied_accounts_leave_the_agreed_state() -> None:
     assert env.snapshot.header.state_root == build_tree(registry).tree.root
 
 
-def test_the_dust_threshold_follows_the_price_in_steps() -> None:
-    env = ClearingEnv()
+def test_the_dust_threshold_follows_the_price_in_steps(env) -> None:
     env.deposit(trader(1), A, 10**18 // 2_500, WETH)  # 80 cents
     for dollars, counts in ((2_000, False), (3_900, False), (4_100, True), (2_100, True)):
         env.prices[WETH] = dollars * 10**8
         assert (trader(1) in env.view().legs) is counts
 
 
-def test_a_unit_of_an_unpriced_token_does_not_hide_an_account() -> None:
-    env = ClearingEnv()
+def test_a_unit_of_an_unpriced_token_does_not_hide_an_account(env) -> None:
     del env.prices[WETH]
     env.deposit(trader(1), A, 100 * USD)
     env.deposit(trader(1), A, 1, WETH)
@@ -80,8 +75,7 @@ def test_a_unit_of_an_unpriced_token_does_not_hide_an_account() -> None:
 
 
 @pytest.mark.parametrize(("amount", "released"), [(USD - 1, False), (USD, True)])
-def test_a_dust_account_gets_no_release(amount, released) -> None:
-    env = ClearingEnv()
+def test_a_dust_account_gets_no_release(env, amount, released) -> None:
     env.deposit(trader(1), A, amount)
     env.request_withdraw(trader(1), A, amount)
     assert [decision.kind for decision in env.view().decisions] == ["Release"] * released

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from tests.support.models.clearing import E8, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.models.clearing import E8, ETH, HOUSE, UNIT, USD, A, B, trader
 from tests.unit.snapshot.clearing.test_small_amounts import run
 
 ALICE, LENA = trader(1), trader(3)
@@ -13,8 +13,7 @@ def shares_of(env):
     return decode(env.snapshot.state.rules["transfer"]).pool_shares[B]
 
 
-def test_shares_are_priced_when_the_lenders_knowledge_is_final():
-    env = ClearingEnv()
+def test_shares_are_priced_when_the_lenders_knowledge_is_final(env):
     for account, amount in ((HOUSE, 100_000), (ALICE, 30_000), (LENA, 100_000)):
         env.deposit(account, A, amount * USD)
     env.request_credit(ALICE, 10_500 * USD)
@@ -35,8 +34,7 @@ def test_shares_are_priced_when_the_lenders_knowledge_is_final():
     assert abs(200_000 * shares.lenders[LENA].shares // shares.total - 100_000) <= 1
 
 
-def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
-    env = ClearingEnv()
+def test_a_request_to_leave_waits_behind_the_loan_that_it_follows(env):
     env.deposit(LENA, A, 1_000 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.request_pool(LENA, lend=1_000 * USD)
@@ -49,8 +47,7 @@ def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
 
 
 @pytest.mark.parametrize("cents", [60, 100])
-def test_a_dust_account_cannot_lend(cents):
-    env = ClearingEnv()
+def test_a_dust_account_cannot_lend(env, cents):
     for chain in (A, B):
         env.deposit(LENA, chain, cents * USD // 100)
     env.request_pool(LENA, lend=USD)

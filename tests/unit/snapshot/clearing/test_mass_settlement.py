@@ -34,8 +34,7 @@ def crashed(chains=(B,), **options) -> ClearingEnv:
 
 
 def after_netting(env: ClearingEnv) -> ledger.LossLedger:
-    for _ in range(env.parameters.clearing.netting_ticks):
-        env.view()
+    env.pass_views(env.parameters.clearing.netting_ticks)
     return ledger.decode(env.snapshot.state.rules[LEDGER_STATE])
 
 

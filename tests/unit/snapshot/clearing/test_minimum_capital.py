@@ -19,10 +19,8 @@ ALICE, BOB = trader(1), trader(2)
 
 def run(env, views):
     for _ in range(views):
-        for chain in env.chains.values():
-            chain.elapse(2)
-        for decision in env.view().decisions:
-            env.bring(decision)
+        env.elapse(2)
+        env.run(1)
 
 
 def add_small(env, count):
@@ -31,11 +29,6 @@ def add_small(env, count):
         env.deposit(account, A, 49 * USD)
     run(env, 2)
     return accounts
-
-
-@pytest.fixture
-def env():
-    return ClearingEnv()
 
 
 @pytest.mark.parametrize(("dollars", "granted"), [(99, 0), (105, 1)])

@@ -73,8 +73,7 @@ def test_a_credit_limit_requires_the_cost_of_one_leg_in_every_market():
     assert worst(1_000 * USD, USD) - worst(1_000 * USD) == markets * USD
 
 
-def test_queued_payments_are_summed_by_asset_without_unknown_tokens():
-    env = ClearingEnv()
+def test_queued_payments_are_summed_by_asset_without_unknown_tokens(env):
     for leaf, (token, amount) in enumerate([(env.token(B), 5), (env.token(B), 7), (VENUE, 9)]):
         event = "Queued(bytes32,bytes32,address,uint256,uint64)", [bytes([leaf]) * 32, ALICE]
         env.chains[B].log("Vault", *event, ["address", "uint256", "uint64"], token, amount, 0)
@@ -88,12 +87,10 @@ def with_expired_credits(sizes, **options):
     env.deposit(ALICE, A, 1_000 * USD)
     for chain in sizes:
         env.request_credit(ALICE, 440 * USD // len(sizes), chain)
-    for decision in env.view().decisions:
-        env.bring(decision)
+    env.run(1)
     for chain, size in sizes.items():
         env.increase(ALICE, size * UNIT, chain=chain)
-    for model in env.chains.values():
-        model.elapse(CREDIT_LIFE_S + 5)
+    env.elapse(CREDIT_LIFE_S + 5)
     return env
 
 
@@ -138,9 +135,7 @@ def test_insurance_pays_no_debt_that_an_undelivered_withdrawal_covers():
     assert "Release" in {one.kind for one in env.view().decisions}
     env.chains[B].set_position(ALICE, ETH, 2 * UNIT, -4_800 * USD)
     env.close(ALICE)
-    for _ in range(16):
-        for decision in env.view().decisions:
-            env.bring(decision)
+    env.run(16)
     assert (env.balance(ALICE, A), env.balance(insurance, A)) == (500 * USD, 1_000 * USD)
 
 

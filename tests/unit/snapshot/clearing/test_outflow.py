@@ -65,10 +65,7 @@ def test_a_granted_withdrawal_of_a_whole_vault_trips_no_breaker():
     env.deposit(ALICE, B, 1_000 * K)
     env.view()
     env.request_withdraw(ALICE, B, 1_000 * K)
-    for _ in range(8):
-        for decision in env.view().decisions:
-            if decision.kind == "Release":
-                env.bring(decision)
+    env.run(8, ["Release"])
     assert env.balance(ALICE, B) == 0
     assert not decode(env.snapshot.state.rules["breakers"]).board
 

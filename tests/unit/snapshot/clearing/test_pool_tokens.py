@@ -39,11 +39,15 @@ ALL, COIN = 10**6, 10**18
 STAKE = 1_000_000 * USD
 
 
-def run_views(env, views=12, *, undelivered=""):
+def run_without_transfers(env, views):
     for _ in range(views):
         for decision in env.view().decisions:
-            if decision.kind != undelivered:
+            if decision.kind != "Transfer":
                 env.bring(decision)
+
+
+def held_by(env, account):
+    return env.balance(account, A) / USD, env.balance(account, A, WETH) / COIN
 
 
 def set_price(env, dollars):
@@ -71,11 +75,10 @@ def lent_pool(coins, **options):
     """Lena has two thirds of a pool of 30,000 USDC and some WETH, and Leo has the rest."""
     env = ClearingEnv(parameters=large_haircut(), **options)
     for lender, amount in ((LENA, 20_000 * USD), (LEO, 10_000 * USD)):
-        env.deposit(lender, A, amount)
-        env.request_pool(lender, lend=amount)
-    run_views(env, 20)
+        lend(env, lender, amount)
+    env.run(20)
     env.deposit(HOUSE, A, coins, WETH)
-    run_views(env)
+    env.run()
     return env
 
 
@@ -86,7 +89,7 @@ def env():
 
 def test_the_first_lender_to_leave_takes_its_share_of_each_token(env):
     env.request_pool(LENA, part=ALL)
-    run_views(env, 30)
+    env.run(30)
     assert env.balance(LENA, A) / USD == pytest.approx(20_000, abs=0.1)
     assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, abs=1e-4)
 
@@ -94,8 +97,8 @@ def test_the_first_lender_to_leave_takes_its_share_of_each_token(env):
 def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool(env):
     for lender in (LENA, LEO):
         env.request_pool(lender, part=ALL)
-    run_views(env, 40)
-    held = [(env.balance(at, A) / USD, env.balance(at, A, WETH) / COIN) for at in (LENA, LEO)]
+    env.run(40)
+    held = [held_by(env, at) for at in (LENA, LEO)]
     assert held == [pytest.approx(mix, rel=1e-4) for mix in ((20_000, 4), (10_000, 2))]
 
 
@@ -103,7 +106,7 @@ def test_a_little_weth_in_the_pool_causes_no_second_payment_and_no_warning():
     env = lent_pool(COIN // 100)
     assert warnings(env, LENA) == []
     env.request_pool(LENA, part=ALL)
-    run_views(env, 30)
+    env.run(30)
     assert (env.balance(LENA, A) // USD, env.balance(LENA, A, WETH)) == (20_013, 0)
 
 
@@ -133,9 +136,9 @@ def short_against_weth():
     env.deposit(HOUSE, A, 50 * COIN, WETH)
     env.deposit(ALICE, A, 3_000 * USD)
     env.request_credit(ALICE, 1_000 * USD)
-    run_views(env)
+    env.run()
     env.increase(ALICE, -10 * UNIT)
-    run_views(env)
+    env.run()
     return env
 
 
@@ -153,7 +156,7 @@ def test_the_pools_weth_raises_its_requirement_against_shorts_only():
     short = covers_in(env.snapshot.state.rules)[B].requirement
     env.close(ALICE)
     env.increase(ALICE, 10 * UNIT)
-    run_views(env)
+    env.run()
     assert short == 2 * covers_in(env.snapshot.state.rules)[B].requirement
 
 
@@ -161,11 +164,11 @@ def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
     env = lent_pool(15 * COIN)
     env.deposit(ALICE, A, 9_000 * USD)
     env.request_credit(ALICE, 2_000 * USD)
-    run_views(env)
+    env.run()
     env.increase(ALICE, -15 * UNIT)
     for lender in (LENA, LEO):
         env.request_pool(lender, part=ALL)
-    run_views(env, 60)
+    env.run(60)
     after_gap = env.balance(HOUSE, A) / USD + env.balance(HOUSE, A, WETH) / COIN * 1_000
     assert after_gap == pytest.approx(15_000, abs=1)
 
@@ -181,7 +184,7 @@ def test_a_gain_that_secures_a_debt_is_not_paid_in_weth(debt):
         for chain, result in ((A, 7_800 * USD), (B, -debt * USD)):
             env.chains[chain].add_realised(ALICE, result)
             env.chains[chain].add_realised(pool_account(NETWORK, chain), -result)
-        run_views(env, 30)
+        env.run(30)
         return env.balance(ALICE, A, WETH) == (7_800 - debt) * COIN // 2_000
 
     # The order of the venues changes from one netting to the next.
@@ -192,7 +195,7 @@ def winner(delay):
     """Alice has 3,000 USDC, and realises $10,000 some views after a netting."""
     env = short_against_weth()
     set_price(env, 1_000)
-    run_views(env, 4 + delay)
+    env.run(4 + delay)
     env.close(ALICE)
     return env
 
@@ -202,14 +205,14 @@ def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():
     for delay in range(4):
         env = winner(delay)
         env.request_credit(ALICE, 6_400 * USD)
-        run_views(env)
+        env.run()
         assert basis(env)["free_uusd"] >= 0
         is_paid = env.balance(ALICE, A, WETH) > 0
         outcomes.add((is_paid, last_credit(env, ALICE) // USD))
         assert is_paid or "waits" in warnings(env, ALICE)[0]
 
         env.pause(CREDIT_LIFE_S + 60)
-        run_views(env)
+        env.run()
         assert env.balance(ALICE, A, WETH) / COIN == pytest.approx(10, abs=0.01)
     assert outcomes == {(True, 1_000), (False, 6_400)}
 
@@ -221,10 +224,10 @@ def basis(env, account=ALICE):
 
 def test_a_payment_in_flight_counts_as_the_weth_that_will_arrive():
     env = winner(0)
-    run_views(env, 5, undelivered="Transfer")
+    run_without_transfers(env, 5)
     in_flight = basis(env)["free_uusd"]
     env.bring([one for one in env.sealed if one.kind == "Transfer"][-1])
-    run_views(env, 2)
+    env.run(2)
     assert env.balance(ALICE, A, WETH)
     assert basis(env)["free_uusd"] == pytest.approx(in_flight, abs=USD)
 
@@ -233,17 +236,17 @@ def deliver_transfers(env):
     for decision in env.snapshot.state.outstanding:
         if decision.kind == "Transfer":
             env.bring(decision)
-    run_views(env, 2)
+    env.run(2)
 
 
 @pytest.mark.parametrize(("price", "loan"), [(700, 0), (1_000, 2_000), (900, 2_000)])
 def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(price, loan):
     env = winner(0)
-    run_views(env, 5, undelivered="Transfer")
+    run_without_transfers(env, 5)
     set_price(env, price)
     if loan:
         env.request_pool(ALICE, lend=loan * USD)
-    run_views(env, 12, undelivered="Transfer")
+    run_without_transfers(env, 12)
 
     def figures():
         return basis(env)["free_uusd"], covers_in(env.snapshot.state.rules)[B].value
@@ -257,22 +260,20 @@ def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(pric
 @pytest.mark.parametrize("price", [1_800, 2_200])
 def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(price, env):
     env.request_pool(LENA, part=ALL)
-    run_views(env, 20, undelivered="Transfer")
+    run_without_transfers(env, 20)
     set_price(env, price)
     env.request_pool(LEO, part=ALL)
-    run_views(env, 20, undelivered="Transfer")
+    run_without_transfers(env, 20)
     deliver_transfers(env)
-    held = env.balance(LEO, A) / USD, env.balance(LEO, A, WETH) / COIN
-    assert held == pytest.approx((10_000, 2), rel=1e-4)
+    assert held_by(env, LEO) == pytest.approx((10_000, 2), rel=1e-4)
 
 
 def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens(env):
     env.request_pool(LENA, part=ALL)
-    run_views(env, 20, undelivered="Transfer")
+    run_without_transfers(env, 20)
     env.pause(600)
-    run_views(env, 20)
-    held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
-    assert held == pytest.approx((20_000, 4), rel=1e-4)
+    env.run(20)
+    assert held_by(env, LENA) == pytest.approx((20_000, 4), rel=1e-4)
     assert not decode(env.snapshot.state.rules["transfer"]).owed_in_kind
 
 
@@ -280,24 +281,21 @@ def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens(env):
 def test_a_stopped_payment_to_a_lender_is_made_again_in_the_same_tokens(views_in_queue):
     env = lent_pool(6 * COIN, rules=(*ClearingEnv.rules, VetoRule()))
     env.request_pool(LENA, part=ALL)
-    run_views(env, 20, undelivered="Transfer")
+    run_without_transfers(env, 20)
     share, *dollars = (one for one in env.snapshot.state.outstanding if one.kind == "Transfer")
     for transfer in dollars:
         env.bring(transfer)
     chain, (_, _, token, amount, *_) = env.chains[A], fields(share)
     chain.use("Vault", share.leaf)
     env.deposit(HOUSE, A, -amount, WETH)
-    event, types = (
-        "Queued(bytes32,bytes32,address,uint256,uint64)",
-        ["address", "uint256", "uint64"],
-    )
+    event = "Queued(bytes32,bytes32,address,uint256,uint64)"
+    types = ["address", "uint256", "uint64"]
     chain.log("Vault", event, [share.leaf, HOUSE], types, token, amount, chain.now + 3_600)
-    run_views(env, views_in_queue)
+    env.run(views_in_queue)
     chain.log("Vault", "Stopped(bytes32)", [share.leaf], [])
     env.deposit(HOUSE, A, amount, WETH)
-    run_views(env)
-    held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
-    assert held == pytest.approx((20_000, 4), rel=1e-4)
+    env.run()
+    assert held_by(env, LENA) == pytest.approx((20_000, 4), rel=1e-4)
 
 
 def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
@@ -305,22 +303,22 @@ def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
     env.deposit(HOUSE, A, -30_000 * USD)
     env.deposit(ALICE, A, 30_000 * USD)
     env.request_credit(ALICE, 4_000 * USD)
-    run_views(env)
+    env.run()
     env.increase(ALICE, -20 * UNIT)
-    run_views(env)
+    env.run()
     set_price(env, 1_500)
     for lender in (LENA, LEO):
         env.request_pool(lender, part=ALL)
-    run_views(env, 80)
+    env.run(80)
     assert env.balance(LENA, A, WETH)
     set_price(env, 750)
-    run_views(env, 1)
+    env.run(1)
     assert 0 <= covers_in(env.snapshot.state.rules)[B].value < USD
 
 
 def test_an_expired_share_of_weth_never_counts_as_dollars(env):
     env.request_pool(LENA, part=ALL)
-    run_views(env, 20, undelivered="Transfer")
+    run_without_transfers(env, 20)
     in_flight = basis(env, LENA)["free_uusd"]
     expiry = max(one.expiry for one in env.sealed if one.kind == "Transfer")
     env.pause(expiry - env.chains[A].now - 3)
@@ -336,32 +334,31 @@ def test_a_pools_own_limit_does_not_delay_a_payment_to_it():
     other = pool_account(env.network, A)
     env.deposit(HOUSE, A, 50 * COIN, WETH)
     env.deposit(other, A, 100_000 * USD)
-    run_views(env)
+    env.run()
     env.chains[B].add_realised(other, 4_000 * USD)
-    run_views(env)
+    env.run()
     assert env.balance(other, A, WETH) == 2 * COIN
 
 
 def without_weth_price(env):
     del env.prices[WETH]
-    run_views(env)
+    env.run()
     return env
 
 
 def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
     env = without_weth_price(lent_pool(6 * COIN))
     env.request_pool(LENA, part=ALL)
-    run_views(env, 20, undelivered="Transfer")
+    run_without_transfers(env, 20)
     env.pause(600)
-    run_views(env, 20)
-    held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
-    assert held == pytest.approx((20_000, 4), rel=1e-4)
+    env.run(20)
+    assert held_by(env, LENA) == pytest.approx((20_000, 4), rel=1e-4)
 
 
 def test_lenders_leave_a_pool_that_has_only_a_stale_token(env):
     env.deposit(HOUSE, A, -30_000 * USD)
     without_weth_price(env).request_pool(LENA, part=ALL)
-    run_views(env, 40)
+    env.run(40)
     assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, rel=1e-4)
 
 
@@ -369,7 +366,7 @@ def test_no_winner_is_paid_in_a_stale_token():
     env = without_weth_price(lent_pool(6 * COIN))
     env.chains[B].add_realised(ALICE, 35_000 * USD)
     env.chains[B].add_realised(HOUSE, -35_000 * USD)
-    run_views(env, 20)
+    env.run(20)
     assert (env.balance(ALICE, A), env.balance(ALICE, A, WETH)) == (30_000 * USD, 0)
 
 

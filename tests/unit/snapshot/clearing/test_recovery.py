@@ -44,24 +44,13 @@ VICTIM, THIEF = trader(1), trader(2)
 LEAF = keccak(b"forged")
 
 
-def run(env, views):
-    for _ in range(views):
-        for decision in env.view().decisions:
-            if decision.kind == "Transfer":
-                env.bring(decision)
-
-
-def wealth(env, account):
-    return env.balance(account, A) + env.balance(account, B)
-
-
 def robbed(amount, asset=USDC):
     """Return a model in which a forged transfer has just moved all of the victim's tokens."""
     env = ClearingEnv()
     env.chains[A].table = replace(env.chains[A].table, folded=LEAF)  # keeps terminal events
     env.deposit(VICTIM, A, amount, asset)
     env.deposit(INSURANCE, A, 5_000 * USD)
-    run(env, 2)
+    env.run(2, ["Transfer"])
     chain, token = env.chains[A], env.token(A, asset)
     chain.set_balance(VICTIM, token, 0)
     chain.set_balance(THIEF, token, amount)
@@ -73,19 +62,18 @@ def robbed(amount, asset=USDC):
 
 def test_a_forged_transfer_is_paid_back():
     env = robbed(1_000 * USD)
-    run(env, 30)
-    assert [wealth(env, account) for account in (VICTIM, THIEF, HOUSE)] == [1_000 * USD, 0, 0]
+    env.run(30, ["Transfer"])
+    assert [env.wealth(account) for account in (VICTIM, THIEF, HOUSE)] == [1_000 * USD, 0, 0]
 
 
 def test_insurance_replaces_tokens_that_are_gone_only_after_the_recovery_period():
     env = robbed(10**18 // 2, WETH)
     env.chains[A].set_balance(THIEF, env.token(A, WETH), 0)
-    run(env, 20)
-    assert (wealth(env, VICTIM), wealth(env, INSURANCE)) == (0, 5_000 * USD)
-    for chain in env.chains.values():
-        chain.halted_s += RECOVERY_S
-    run(env, 30)
-    assert (wealth(env, VICTIM), wealth(env, INSURANCE)) == (1_000 * USD, 4_000 * USD)
+    env.run(20, ["Transfer"])
+    assert (env.wealth(VICTIM), env.wealth(INSURANCE)) == (0, 5_000 * USD)
+    env.pause(RECOVERY_S)
+    env.run(30, ["Transfer"])
+    assert (env.wealth(VICTIM), env.wealth(INSURANCE)) == (1_000 * USD, 4_000 * USD)
 
 
 @pytest.mark.parametrize("forged_credit", [False, True])
@@ -98,17 +86,15 @@ def test_insurance_pays_no_trading_loss_of_a_suspect_during_the_recovery_period(
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.chains[B].add_realised(THIEF, -300 * USD)
     env.chains[B].add_realised(HOUSE, 300 * USD)
-    run(env, 20)
-    assert wealth(env, INSURANCE) == 5_000 * USD
-    for chain in env.chains.values():
-        chain.halted_s += RECOVERY_S
-    run(env, 30)
-    assert wealth(env, INSURANCE) == pytest.approx(4_700 * USD, abs=1)
+    env.run(20, ["Transfer"])
+    assert env.wealth(INSURANCE) == 5_000 * USD
+    env.pause(RECOVERY_S)
+    env.run(30, ["Transfer"])
+    assert env.wealth(INSURANCE) == pytest.approx(4_700 * USD, abs=1)
 
 
 @pytest.mark.parametrize(("source", "changes"), [(VICTIM, {VICTIM: 7, THIEF: -7}), (bytes(32), {})])
-def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(source, changes):
-    env = ClearingEnv()
+def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(env, source, changes):
     env.deposit(THIEF, A, 7)
     effect = SealEffect(A, address(A, "Vault"), LEAF, THIEF, 1, source, env.token(A), 7)
     corrections = collateral_corrections(NETWORK, {A: env.chains[A].table}, Forgery((effect,)), {})

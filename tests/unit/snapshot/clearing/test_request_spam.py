@@ -45,13 +45,11 @@ def answered(env: ClearingEnv, views: int, accounts: list[bytes]) -> set[bytes]:
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_thousands_of_unservable_requests_starve_no_other(named) -> None:
-    env = ClearingEnv()
+def test_thousands_of_unservable_requests_starve_no_other(env, named) -> None:
     # an owner may choose any index, so small account ids cost a few hashes each
     for number in range(700):
         ask(env, b"\0" + trader(10_000 + number)[1:], env.token(A) if named else STRANGE)
-    for _ in range(12):  # as many of them as may be are in flight
-        env.view()
+    env.pass_views(12)  # as many of them as may be are in flight
     assert len(env.snapshot.state.outstanding) == (48 if named else 0)
     honest = [trader(number) for number in range(1, 9)]
     for account in honest:
@@ -80,8 +78,7 @@ def test_traders_leave_slots_for_the_pools_credits(monkeypatch):
     assert answered(env, 6, [HOUSE]) == {HOUSE}
 
 
-def test_no_decision_for_unknown_tokens_or_useless_credits() -> None:
-    env = ClearingEnv()
+def test_no_decision_for_unknown_tokens_or_useless_credits(env) -> None:
     ask(env, ALICE, STRANGE, 5)
     env.request_credit(BOB, 0)  # bob never had anything
     assert env.view().decisions == ()
@@ -98,8 +95,7 @@ def test_a_request_for_zero_is_answered_only_before_contract_version_5(network, 
     assert [fields(credit)[1] for credit in env.view().decisions] == limits
 
 
-def test_answers_in_flight_per_account_are_bounded() -> None:
-    env = ClearingEnv()
+def test_answers_in_flight_per_account_are_bounded(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     for _ in range(3 * MAX_PER_ACCOUNT):
         env.request_credit(ALICE, USD)
@@ -127,8 +123,7 @@ def test_a_busy_account_does_not_starve_the_settlement_of_others(
     assert cleared == {*results, venue}
 
 
-def test_an_undeliverable_release_backs_off_exponentially() -> None:
-    env = ClearingEnv()
+def test_an_undeliverable_release_backs_off_exponentially(env) -> None:
     env.deposit(ALICE, A, 100 * USD)
     env.request_withdraw(ALICE, A, 10 * USD)
     life = env.parameters.clearing.release_blocks

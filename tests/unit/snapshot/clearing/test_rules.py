@@ -35,11 +35,6 @@ def with_position(env: ClearingEnv, account: bytes, size: int, limit: int) -> No
     env.increase(account, size)
 
 
-@pytest.fixture
-def env():
-    return ClearingEnv()
-
-
 def test_collateral_on_one_chain_opens_a_position_on_the_other(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
@@ -141,7 +136,7 @@ def test_profit_is_paid_from_the_pools_balance(env) -> None:
     assert env.balance(ALICE, A) == (1_000 + 0) * USD
     env.deposit(HOUSE, B, 1_000 * USD)
     settle(env)
-    assert env.balance(ALICE, A) + env.balance(ALICE, B) == 1_000 * USD + profit
+    assert env.wealth(ALICE) == 1_000 * USD + profit
 
 
 def test_stable_asset_pays_first_then_the_other_at_a_discount(env) -> None:

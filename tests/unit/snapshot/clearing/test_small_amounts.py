@@ -31,8 +31,7 @@ def run(env, views, seconds=0):
     """Decide views some seconds apart, deliver their decisions, and return them."""
     decided = []
     for _ in range(views):
-        for chain in env.chains.values():
-            chain.elapse(seconds)
+        env.elapse(seconds)
         for decision in env.view().decisions:
             if decision.kind == "BreakerChange":
                 env.tell(decision)
@@ -101,8 +100,7 @@ def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
 
 
 @pytest.mark.parametrize("junk", [0, 256])
-def test_requests_of_empty_accounts_do_not_block_a_second_answer(junk):
-    env = ClearingEnv()
+def test_requests_of_empty_accounts_do_not_block_a_second_answer(env, junk):
     for number in range(junk):
         env.request_withdraw(trader(100 + number), A, USD)
     env.deposit(BOB, A, 100 * USD)

@@ -32,14 +32,12 @@ def decided(env, kind, views=5):
 
 def restore_price(env, market):
     env.prices[market] = 2_000 * E8
-    for chain in env.chains.values():
-        chain.elapse(301)
+    env.elapse(301)
 
 
 @pytest.mark.parametrize("is_realised", [False, True])
 @pytest.mark.parametrize(("pool", "grants"), [(100, False), (2_000, True)])
-def test_a_gain_secures_credit_only_if_its_pool_can_pay(pool, grants, is_realised):
-    env = ClearingEnv()
+def test_a_gain_secures_credit_only_if_its_pool_can_pay(env, pool, grants, is_realised):
     env.deposit(HOUSE, B, pool * USD)
     env.deposit(ALICE, A, 300 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
@@ -56,8 +54,7 @@ def test_a_lender_gets_no_shares_at_a_disputed_price():
         env.deposit(account, A, 4_000 * USD)
     env.chains[B].set_position(ALICE, ETH, UNIT, -2_000 * USD)
     for _ in range(20):
-        for chain in env.chains.values():
-            chain.elapse(4)
+        env.elapse(4)
         env.view()
 
     def has_shares():
@@ -114,8 +111,7 @@ def test_an_exit_is_challenged_unless_a_payable_profit_offsets_its_loss(pool, of
 def test_a_profit_offsets_a_lenders_loss_only_if_its_pool_can_pay(pool, offsets):
     env = with_a_loss_and_a_profit(pool)
     env.request_pool(ALICE, lend=900 * USD, chain=A)
-    for chain in env.chains.values():
-        chain.elapse(10)
+    env.elapse(10)
     decided(env, "Transfer", 14)
     shares = decode(env.snapshot.state.rules["transfer"]).pool_shares[A]
     assert (ALICE in shares.lenders) is offsets

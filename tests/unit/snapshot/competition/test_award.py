@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from keeper.common.formulas.second_price import EligibleBid, settle
+from keeper.common.hashing import keccak
 from keeper.contracts.calls import execute
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.bids import BidVector
@@ -38,7 +40,7 @@ VENUE = address(B, "Perps")
 SUBJECT = Target(B, ALICE, VENUE, ETH).subject
 
 
-def liquidatable_env(keepers: int = 3, chain: int = B, **options) -> ClearingEnv:
+def liquidatable_env(keepers: int = 3, **options) -> ClearingEnv:
     """Return an environment in which Alice has just become liquidatable."""
     env = ClearingEnv(**options)
     for keeper in K[:keepers]:
@@ -73,6 +75,11 @@ def awarded(env: ClearingEnv, prices: dict[bytes, int]) -> Decision:
 def mine_to(env: ClearingEnv, block: int) -> None:
     while env.chains[B].now < block:
         env.chains[B].mine()
+
+
+def expire(env: ClearingEnv, award: Decision) -> None:
+    mine_to(env, award.expiry + 1)
+    env.view()
 
 
 @pytest.fixture
@@ -271,8 +278,6 @@ def test_a_penalty_is_repeated_until_it_is_relayed(env) -> None:
 def test_garbage_behind_a_commitment_is_fined(env) -> None:
     vector = env.commit(K[0], {SUBJECT: 7 * USD})
     body = b"garbage"
-    from keeper.common.hashing import keccak
-
     env.commitments[vector.view, K[0]] = {(i, keccak(body)) for i in range(4)}
     env.freeze()
     env.bodies[keccak(body)] = body
@@ -328,8 +333,7 @@ def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock(env) -> None
     price, unit = task.bonus - USD, env.parameters.competition.bond_per_unit
     award = awarded(env, {K[0]: task.bonus, K[1]: price})
     assert env.competition.awards[0].lock >= price * unit > task.lock
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     (penalty,) = only(env, "Penalty")
     assert fields(penalty)[1:3] == (K[0], fields(award)[12])
 
@@ -343,8 +347,7 @@ def test_shill_second_bid_pays_if_it_wins(env) -> None:
     env = liquidatable_env()
     award = awarded(env, {K[0]: 10 * USD, K[1]: 11 * USD})
     assert fields(award)[6][0] == K[1]
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     (penalty,) = only(env, "Penalty")
     unit = env.parameters.competition.bond_per_unit
     assert fields(penalty)[1] == K[1]
@@ -373,8 +376,7 @@ def test_recovering_and_falling_again_is_a_new_task_without_a_penalty(env) -> No
     (void,) = only(env, "Attestation")
     env.prices[ETH] = 1_820 * 10**8
     env.view()
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     assert only(env, "Penalty") == []
     env.bring(void)
     env.view()
@@ -402,8 +404,7 @@ def test_an_expired_award_is_penalized_once_and_auctioned_again(env) -> None:
 
 def test_an_undelivered_penalty_is_sealed_again_until_it_is_paid(env) -> None:
     award = awarded(env, {K[0]: 10 * USD})
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     (first,) = only(env, "Penalty")
     free = env.chains[A].stakes[K[0]]
     while env.chains[A].now <= first.expiry:
@@ -442,8 +443,6 @@ def test_standing_bid_on_a_healthy_account_clears_in_one_view(env) -> None:
 
 
 def test_a_winner_of_most_awards_yields_to_a_close_rival() -> None:
-    from keeper.common.formulas.second_price import EligibleBid, settle
-
     rules = ClearingEnv().parameters.competition
     recent = (K[0],) * rules.recent_awards
     close = [EligibleBid(K[0], 1_000), EligibleBid(K[1], 960)]
@@ -483,8 +482,7 @@ def test_an_award_that_expires_behind_a_breaker_has_no_penalty(env) -> None:
     award = awarded(env, {K[0]: 10 * USD})
     stop_liquidations(env, award.expiry)
     env.view()
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     assert env.competition.awards == ()
     assert only(env, "Penalty") == []
     assert len(env.competition.tasks) == 1
@@ -506,8 +504,7 @@ def test_a_winner_on_a_stalled_chain_is_not_charged(env) -> None:
 def test_a_turn_lasts_three_blocks_however_slow_they_are(env) -> None:
     for chain in env.chains.values():
         chain.a_second = Fraction(1, 12)
-    for _ in range(5):
-        env.view()
+    env.pass_views(5)
     award = awarded(env, {K[0]: 10 * USD})
     _, exclusive, step, *_ = fields(award)[7:]
     assert 36 <= exclusive == step < 48

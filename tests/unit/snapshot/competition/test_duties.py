@@ -43,6 +43,11 @@ def outcomes(env):
     return [result.outcome for result in env.standby.results]
 
 
+def miss(env, *request):
+    env.request(*request)
+    env.wait(WINDOW_S + 1)
+
+
 def tasks(env):
     return {task.order for task in env.standby.tasks}
 
@@ -75,8 +80,7 @@ def test_a_large_budget_raises_the_penalty_but_not_the_owners_part(env):
     for member in env.addresses:
         env.bond(member, env.wei(200_000 * USD))
     order = env.guarded({K0: 0}, budget=100_000 * USD, minimum=1_000 * USD).order
-    env.request(order, 50_000 * USD)
-    env.wait(WINDOW_S + 1)
+    miss(env, order, 50_000 * USD)
     charges = {(K0, env.wei(200 * USD), USER), (K0, env.wei(800 * USD), bytes(20))}
     assert set(penalties(env)) == charges
     assert len({task for task, *_ in made(env, "Penalty")}) == 2  # `Bonds` takes each task once
@@ -96,13 +100,11 @@ def test_a_fine_for_a_chosen_commitment_does_not_replace_a_penalty(env):
     env.view()
     chosen = {(member, keccak(duty.id)) for member in range(env.members)}
     env.commitments[env.competition.collecting, K0] = chosen
-    for _ in range(COMMIT_VIEWS + REVEAL_VIEWS + 1):
-        env.view()
+    env.pass_views(COMMIT_VIEWS + REVEAL_VIEWS + 1)
     (fine,) = env.made("Penalty")
     env.bring(fine)
     before = env.chains[A].stakes[K0]
-    env.request(duty.order, 50_000 * USD)
-    env.wait(WINDOW_S + 1)
+    miss(env, duty.order, 50_000 * USD)
     for penalty in env.made("Penalty")[1:]:
         env.bring(penalty)
     assert before - env.chains[A].stakes[K0] == duty.lock
@@ -170,8 +172,7 @@ def test_a_miss_costs_the_locked_bond_and_the_premium_and_the_order_is_auctioned
     env.request(order)
     if play == "a part":
         env.rescue(order, payee(K0), 900 * USD)
-    for model in env.chains.values():
-        model.elapse(WINDOW_S + 1)
+    env.elapse(WINDOW_S + 1)
     if "late" in play:
         env.rescue(order, payee(K0))
     if "next" in play:
@@ -238,8 +239,7 @@ def test_owners_missed_in_different_views_of_one_window_share_pro_rata(env):
 def test_a_penalty_waits_for_another_request_but_the_next_duty_does_not(env):
     missed, slow = env.guarded({K0: 0}).order, env.guarded({K1: 0}, window=300).order
     env.request(missed)
-    env.request(slow)
-    env.wait(WINDOW_S + 1)
+    miss(env, slow)
     env.bid([missed], {K0: PREMIUM, K2: 0})
     assert ([duty.keeper for duty in env.standby.roster.of(missed)], penalties(env)) == ([K2], [])
     env.rescue(slow, payee(K1))
@@ -264,8 +264,7 @@ def test_a_halt_of_the_loans_chain_excuses_only_the_requests_that_it_overlaps(en
     env.chains[B].elapse(env.chains[A].now - env.now)
     env.wait(REQUEST_LIFE_S)
     assert not penalties(env)
-    env.request(order)
-    env.wait(WINDOW_S + 1)
+    miss(env, order)
     assert len(penalties(env)) == 1
 
 
@@ -281,8 +280,7 @@ def test_an_award_after_which_consensus_stalled_is_void(env):
     order = env.lock()
     env.view()
     env.bid([order], {K0: 0})
-    for model in env.chains.values():
-        model.elapse(20)
+    env.elapse(20)
     env.request(order)
     env.wait(2 * WINDOW_S)
     assert (penalties(env), outcomes(env), tasks(env)) == ([], [DutyOutcome.VOID], {order})
@@ -327,8 +325,7 @@ def test_renewals_leave_no_gap_and_premiums_are_claimed_together(env):
 def test_a_miss_ends_the_waiting_renewal_so_that_a_new_duty_starts_at_once(env):
     order = env.guarded({K0: 0}).order
     renew(env, order, K1)
-    env.request(order)
-    env.wait(WINDOW_S + 1)
+    miss(env, order)
     assert outcomes(env) == [DutyOutcome.MISSED, DutyOutcome.VOID]
     assert env.standby.tasks[0].start < env.now + WINDOW_S
 
@@ -432,8 +429,7 @@ def test_larger_fills_hold_up_neither_a_smaller_one_nor_premiums(env):
         for number in range(1, 101):
             env.request(flood, BUDGET // 100)
             env.rescue(flood, number.to_bytes(20, "big"))
-    for _ in range(10):  # nothing is relayed, so all places fill up
-        env.view()
+    env.pass_views(10)  # nothing is relayed, so all places fill up
     assert len(made(env, "StandbyClaim")) == MAX_IN_FLIGHT["StandbyClaim"]
     assert {served, honest} <= {order for order, *_ in made(env, "StandbyClaim")}
 

@@ -44,11 +44,6 @@ def penalties(env: ClearingEnv) -> list[Any]:
     return [decision for decision in produced if decision.kind == "Penalty"]
 
 
-@pytest.fixture
-def env():
-    return ClearingEnv()
-
-
 def test_signing_a_false_head_slashes_the_full_bond_once(env) -> None:
     env.bond(CULPRIT)
     confirm(env)

@@ -12,6 +12,7 @@ from tests.unit.snapshot.competition.test_award import (
     K,
     auction,
     awarded,
+    expire,
     liquidatable_env,
     mine_to,
     only,
@@ -35,8 +36,7 @@ def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again(env
     env.freeze()
     assert len(env.competition.revealing) == 1
     env.hand_over({A: LONG, B: LONG})
-    for _ in range(8):  # the new committee never saw the old round
-        env.view()
+    env.pass_views(8)  # the new committee never saw the old round
     assert env.competition.revealing == ()
     assert penalised(env) == set()
     (again,) = env.competition.tasks
@@ -46,8 +46,7 @@ def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again(env
 
 def test_missed_turns_stay_counted(env) -> None:
     award = awarded(env, {K[0]: 10 * USD})
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     before = env.competition.missed
     env.hand_over({A: LONG, B: LONG})
     env.view()
@@ -75,8 +74,7 @@ def test_only_a_turn_near_the_change_is_excused(monkeypatch, later_s, is_charged
     mine_to(env, env.chains[B].now + later_s)
     env.hand_over({})
     env.view()
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     assert env.competition.awards == ()
     assert bool(penalised(env)) is is_charged
 
@@ -86,8 +84,7 @@ def test_a_winner_whose_key_ends_in_its_window_is_not_blamed(env) -> None:
     start = fields(award)[7]
     env.hand_over({A: LONG, B: start})
     env.view()
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     assert not env.snapshot.margins[ALICE].healthy
     assert penalised(env) == set()
     (task,) = env.competition.tasks
@@ -106,14 +103,12 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once(env) -> None:
 
 def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next(env) -> None:
     award = awarded(env, {K[0]: 10 * USD})
-    mine_to(env, award.expiry + 1)
-    env.view()
+    expire(env, award)
     (first,) = only(env, "Penalty")
     env.hand_over({A: env.chains[A].now + 2, B: LONG})
     env.view()
     assert only(env, "Penalty") == []  # the old seal still works for a moment
-    for _ in range(3):
-        env.view()
+    env.pass_views(3)
     second = env.sealed[-1]
     assert (second.kind, fields(second)[:4]) == ("Penalty", fields(first)[:4])
     assert second.leaf != first.leaf

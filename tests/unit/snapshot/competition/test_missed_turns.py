@@ -62,8 +62,7 @@ def crowd(env: ClearingEnv, size: int) -> list[bytes]:
     for account in traders:
         env.deposit(account, A, 1_000 * USD)
         env.request_credit(account, 400 * USD)
-    for credit in env.view().decisions:
-        env.bring(credit)
+    env.run(1)
     for account in traders:
         env.increase(account, 4 * UNIT)
     env.view()
@@ -72,8 +71,7 @@ def crowd(env: ClearingEnv, size: int) -> list[bytes]:
     return [Target(B, account, address(B, "Perps"), ETH).subject for account in traders]
 
 
-def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock() -> None:
-    env = ClearingEnv()
+def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock(env) -> None:
     env.bond(K[0])
     subjects = crowd(env, 9)
     env.auction({K[0]: {subject: (10 - n) * USD for n, subject in enumerate(subjects)}})
@@ -204,8 +202,7 @@ def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
 
 
 @pytest.mark.parametrize(("is_open", "is_charged"), [(True, True), (False, False)])
-def test_a_price_fall_excuses_no_expired_award(is_open, is_charged):
-    env = ClearingEnv()
+def test_a_price_fall_excuses_no_expired_award(env, is_open, is_charged):
     env.bond(K[0])
     env.bond(K[1])
     (subject,) = crowd(env, 1)

@@ -47,8 +47,7 @@ def balance_of(env, owner):
 
 def settle(env):
     """Decide a view, deliver its transfers, and decide another."""
-    for decision in env.view().decisions:
-        env.bring(decision)
+    env.run(1)
     env.view()
 
 
@@ -217,8 +216,7 @@ def test_a_keeper_that_empties_its_account_pays_the_user_from_its_bond(older):
     older.fill(order, payee(K0))
     older.view()
     assert older.sealed == []
-    for chain in older.chains.values():
-        chain.halted_s += GRACE_S + 1
+    older.pause(GRACE_S + 1)
     older.view()
     (penalty,) = older.made("Penalty")
     _, keeper, amount, beneficiary, *_ = fields(penalty)
@@ -227,16 +225,15 @@ def test_a_keeper_that_empties_its_account_pays_the_user_from_its_bond(older):
     assert older.orders.results[-1].outcome is AwardOutcome.UNPAID
 
 
-def test_a_keeper_whose_account_is_omitted_as_small_pays_its_rebate():
-    env = OrderEnv(network=SECOND_NETWORK)
+def test_a_keeper_whose_account_is_omitted_as_small_pays_its_rebate(older):
     for number in range(MAX_SMALL + 1):
-        env.deposit(trader(100 + number), A, 2 * USD)
-    order = env.awarded(BIDS)
-    env.deposit(NETWORK.account(K0), A, 20 * USD - FUNDS)
-    env.fill(order, payee(K0))
-    settle(env)
-    assert NETWORK.account(K0) not in env.snapshot.legs
-    assert balance_of(env, USER) == 5 * USD
+        older.deposit(trader(100 + number), A, 2 * USD)
+    order = older.awarded(BIDS)
+    older.deposit(NETWORK.account(K0), A, 20 * USD - FUNDS)
+    older.fill(order, payee(K0))
+    settle(older)
+    assert NETWORK.account(K0) not in older.snapshot.legs
+    assert balance_of(older, USER) == 5 * USD
 
 
 def test_a_rebate_cannot_take_collateral_that_a_credit_needs(env):
@@ -260,23 +257,20 @@ def test_a_rebate_in_flight_backs_no_credit(older):
 def test_a_rebate_that_expires_undelivered_is_sent_again(older):
     older.fill(older.awarded(BIDS), payee(K0))
     older.view()
-    for chain in older.chains.values():
-        chain.elapse(200)
+    older.elapse(200)
     settle(older)
     assert (len(older.made("Transfer")), balance_of(older, USER)) == (2, 5 * USD)
 
 
 def test_a_winner_is_excused_if_consensus_halted(env):
     env.awarded(BIDS)
-    for chain in env.chains.values():
-        chain.elapse(60)
+    env.elapse(60)
     env.view()
     assert (env.made("Penalty"), env.orders.awards[0].keeper) == ([], K1)
 
 
 def test_a_winner_is_excused_if_the_destination_halted(env):
-    for _ in range(70):  # the rules learn the chain's block rate
-        env.view()
+    env.pass_views(70)  # the rules learn the chain's block rate
     env.awarded(BIDS)
     for _ in range(30):
         env.chains[A].mine()
@@ -320,16 +314,14 @@ def test_the_claim_pays_the_rebate_whoever_fills() -> None:
     assert (env.orders.rebates, env.orders.results[-1].rebate) == ((), 8 * USD)
 
 
-def test_orders_without_bids_lose_their_places() -> None:
-    env = OrderEnv()
+def test_orders_without_bids_lose_their_places(env) -> None:
     for _ in range(64):  # refundable, and to a recipient that the token blocks: no keeper bids
         env.open(gives=21 * USD, asks=1 * USD, life_s=30 * 86_400)
     env.view()
     large, small = env.open(gives=10_000 * USD, asks=9_985 * USD), env.open(20 * USD, 19 * USD)
     env.view()
     assert {large, small} & {task.order for task in env.orders.tasks} == {large}
-    for _ in range(TASK_VIEWS + 1):
-        env.view()
+    env.pass_views(TASK_VIEWS + 1)
     assert small in [task.order for task in env.orders.tasks]
     assert len(env.orders.tasks) <= 2
 
@@ -339,8 +331,7 @@ def test_a_stream_of_larger_fills_does_not_delay_a_claim_until_the_escape() -> N
     small = env.open(gives=99 * USD, asks=98 * USD, life_s=10)
     env.fill(small, payee(K0))
     for passed_s, is_attested in ((0, False), (OVERDUE_S + 20, True)):
-        for model in env.chains.values():
-            model.halted_s += passed_s
+        env.pause(passed_s)
         for _ in range(MAX_PER_VIEW):  # the user fills these itself
             env.fill(env.open(gives=100 * USD, asks=1), USER)
         env.view()

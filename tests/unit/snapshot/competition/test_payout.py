@@ -51,8 +51,7 @@ def executed(
 
 def test_members_share_the_committee_pool_by_views() -> None:
     env = env_with_pools()
-    for _ in range(5):
-        env.view()
+    env.pass_views(5)
     paid = pay(env)
     assert sorted(paid) == sorted(NETWORK.account(member) for member in env.addresses)
     assert {env.balance(account, A) for account in paid} == {10 * USD}

@@ -12,8 +12,7 @@ def test_no_penalty_is_dropped(monkeypatch):
     for duty in [env.guarded({keeper: 0}, salt=keeper.rjust(32)) for keeper in KEEPERS]:
         env.request(duty.order)
     env.wait(WINDOW_S + 1)
-    for _ in range(6):
-        env.view()
+    env.pass_views(6)
     assert len({decision.fields[1] for decision in env.made("Penalty")}) == len(KEEPERS)
 
 

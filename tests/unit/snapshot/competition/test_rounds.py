@@ -75,8 +75,7 @@ def test_two_commitments_close_no_round_and_are_fined_once():
     env.commit(OUTSIDER, HIGH)
     env.view()
     assert first in env.competition.late
-    for _ in range(COMMIT_VIEWS):
-        env.view()
+    env.pass_views(COMMIT_VIEWS)
     assert [decision.kind for decision in env.sealed].count("Penalty") == 1
 
 

@@ -131,6 +131,16 @@ def repeated(owner: SessionSender) -> SessionSender:
     return replace(owner, steps=steps, mined={})
 
 
+async def time_out(owner: SessionSender) -> None:
+    with pytest.raises(LocalError, match="not mined"):
+        await owner.send([DEPOSIT])
+
+
+async def interrupted(owner: SessionSender, *calls: BatchCall) -> None:
+    with trio.move_on_after(5):
+        await owner.send(calls)
+
+
 async def hashes_of(owner: SessionSender, *calls: BatchCall) -> list[bytes]:
     return [receipt.transaction for receipt in await owner.send(calls)]
 
@@ -168,8 +178,7 @@ async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
     owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
-    with pytest.raises(LocalError, match="not mined"):
-        await owner.send([DEPOSIT])
+    await time_out(owner)
     ledger.mines = True
     await owner.send([DEPOSIT])
     assert ledger.nonces == 1
@@ -190,8 +199,7 @@ async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_agai
         await owner.send([APPROVE, DEPOSIT])
     assert stopped.cancelled_caught
     ledger.now += 7 * 86_400
-    with trio.move_on_after(5):
-        await owner.send([APPROVE, DEPOSIT])
+    await interrupted(owner, APPROVE, DEPOSIT)
     assert len(ledger.pool) == 2, "it may still be mined"
     ledger.mines, ledger.now = True, MINED_S + later_s
     await owner.send([APPROVE, DEPOSIT])
@@ -202,8 +210,7 @@ async def test_an_approval_that_another_command_has_used_is_sent_anew(
     owner: SessionSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
-    with trio.move_on_after(5):
-        await owner.send([APPROVE, DEPOSIT])
+    await interrupted(owner, APPROVE, DEPOSIT)
     ledger.mines = True
     other = BatchCall(b"\x02" * 20, b"another deposit")
     ledger.refused = {other.data}
@@ -343,8 +350,7 @@ async def test_a_transaction_that_a_keeper_replaced_is_reported_and_forgotten(
 
 async def test_a_missing_receipt_alone_does_not_invite_a_repeat(owner, ledger, autojump_clock):
     ledger.mines, ledger.mined_nonce = False, 1
-    with pytest.raises(LocalError, match="not mined"):
-        await owner.send([DEPOSIT])
+    await time_out(owner)
     assert len(owner.notes.calls()) == 1
 
 
@@ -384,12 +390,10 @@ async def test_a_repeat_finds_the_first_attempt_of_a_replaced_transaction(
 
 async def test_a_repeat_behind_a_lagging_endpoint_keeps_its_note(owner, ledger, autojump_clock):
     ledger.mines = False
-    with trio.move_on_after(5):
-        await owner.send([DEPOSIT])
+    await interrupted(owner, DEPOSIT)
     ledger.lookups = [None] * 99
     ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "nonce too low")]
-    with pytest.raises(LocalError, match="not mined"):
-        await owner.send([DEPOSIT])
+    await time_out(owner)
     assert len(owner.notes.calls()) == 1
 
 
@@ -403,8 +407,7 @@ async def test_only_a_repeat_pays_a_fee_far_above_the_first_offer(owner, ledger,
         await trio.sleep(80)
     assert len(ledger.pool) == 1
     assert "repeat the command" in reports[-1]
-    with trio.move_on_after(5):
-        await owner.send([DEPOSIT])
+    await interrupted(owner, DEPOSIT)
     _, replacement = ledger.pool
     assert (nonce_of(replacement), unsigned_of(replacement).offer.max_fee) == (0, 10**12 + 1)
 
@@ -430,15 +433,12 @@ async def test_another_pending_transaction_with_the_nonce_is_not_replaced(
     owner, ledger, autojump_clock
 ):
     ledger.mines = False
-    with trio.move_on_after(5):
-        await owner.send([DEPOSIT])
+    await interrupted(owner, DEPOSIT)
     ledger.pool.clear()
     ledger.base_fee = 1_000
-    with trio.move_on_after(5):
-        await owner.send([APPROVE])
+    await interrupted(owner, APPROVE)
     ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "underpriced")] * 99
-    with pytest.raises(LocalError, match="not mined"):
-        await owner.send([DEPOSIT])
+    await time_out(owner)
     assert owner.notes.calls() == [(DEPOSIT.to, DEPOSIT.data), (APPROVE.to, APPROVE.data)]
 
 
@@ -495,8 +495,7 @@ async def test_a_transaction_that_stays_pending_is_replaced_with_its_nonce(
 ):
     """Its fee is above the base fee, but no block includes it."""
     ledger.mines, ledger.base_fee = False, 10**9
-    with pytest.raises(LocalError, match="not mined"):
-        await owner.send([DEPOSIT])
+    await time_out(owner)
     offers = [unsigned_of(raw).offer.max_fee for raw in ledger.pool]
     assert len(offers) > 2
     assert all(later >= 1.125 * earlier for earlier, later in pairwise(offers))
@@ -568,8 +567,7 @@ async def test_an_indexing_node_allows_a_higher_fee_but_proves_no_displacement(
     ledger.receipts = receipts
     ledger.lookups = [None] * 99 * is_nonce_used
     ledger.mined_nonce = int(is_nonce_used)
-    with pytest.raises(LocalError, match="not mined"):
-        await owner.send([DEPOSIT])
+    await time_out(owner)
     assert (len(ledger.pool) == 1) is is_nonce_used
     assert len(owner.notes.calls()) == len(ledger.pool)
 
@@ -590,7 +588,7 @@ def refuse(ledger, cause_of):
 async def test_an_offer_is_lowered_to_the_endpoints_cap(owner, ledger, base_gwei, autojump_clock):
     ledger.gas, ledger.base_fee = 20_000_000, base_gwei * 10**9
     message = "tx fee (0.75 ether) exceeds the configured cap (0.50 ether)"
-    refuse(ledger, lambda tx: message * (tx.gas * tx.offer.max_fee > 10**18 // 2))
+    refuse(ledger, lambda tx: message if tx.gas * tx.offer.max_fee > 10**18 // 2 else "")
     if base_gwei == 15:
         await owner.send([DEPOSIT])
         assert [unsigned_of(raw).offer.max_fee for raw in ledger.pool] == [20 * 10**9]
@@ -609,7 +607,7 @@ async def test_gas_is_estimated_again_if_the_refused_transaction_is_certainly_un
         ledger.gas = 900_000
         if timeouts:
             raise timeouts.pop()
-        return "intrinsic gas too low" * (tx.gas < 850_000)
+        return "intrinsic gas too low" if tx.gas < 850_000 else ""
 
     refuse(ledger, after_the_spike)
     with pytest.raises(RemoteFault) if may_be_sent else nullcontext():
@@ -621,5 +619,5 @@ async def test_a_call_waits_for_earlier_ones_whose_offers_hold_the_balance(
     owner, ledger, autojump_clock
 ):
     ledger.gas, ledger.base_fee = 20_000_000, 15 * 10**9
-    refuse(ledger, lambda tx: "insufficient funds" * (len(owner.mined) < tx.nonce))
+    refuse(ledger, lambda tx: "insufficient funds" if len(owner.mined) < tx.nonce else "")
     assert len(await owner.send([APPROVE, DEPOSIT])) == 2

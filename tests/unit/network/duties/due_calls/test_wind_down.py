@@ -24,17 +24,11 @@ def with_positions(sizes):
     for account in owners:
         env.deposit(account, A, 100_000 * USD)
         env.request_credit(account, 20_000 * USD)
-    run_views(env)
+    env.run()
     for account, size in owners.items():
         env.increase(account, size * UNIT)
-    run_views(env)
+    env.run()
     return env
-
-
-def run_views(env):
-    for _ in range(12):
-        for decision in env.view().decisions:
-            env.bring(decision)
 
 
 def listed(env, age_s, closed=(), block_time=NOW):

@@ -45,12 +45,10 @@ class Node:
     def __init__(self, mode=Mode.LIVE):
         self.env = env = OrderEnv()
         self.gas, self.wei, self.revert = GasEstimates(), 10**18, "blocked"
-        self.mode, self.tokens, self.blocked, self.status = (
-            mode,
-            1_000 * USD,
-            False,
-            Status.SUCCEEDED,
-        )
+        self.mode = mode
+        self.tokens = 1_000 * USD
+        self.blocked = False
+        self.status = Status.SUCCEEDED
         self.sent, self.policy = [], Filling().decide
         self.bidder = Bidder(env.network.id, 1, bytes(32), ME, env.parameters)
         self.chain = self.index = self
@@ -123,42 +121,43 @@ async def running(mode=Mode.LIVE):
         yield node
 
 
-async def test_the_filler_bids_its_profit_and_delivers_only_after_the_award():
+@pytest.fixture
+async def node():
     async with running() as node:
-        order = node.env.open()
-        (bid,) = await node.view()
-        assert (bid.subject, bid.payee) == (order, payee(ME))
-        assert 9 * USD < bid.price < 9.4 * USD  # a spread of 10, less gas, way back and minimum
-        for _ in range(COMMIT_VIEWS):
-            assert (await node.view(), node.sent) == ([], [])
-        await node.view()
-        assert node.env.orders.awards[0].keeper == ME
-        await node.view()
-        assert len(node.sent) == 2
-        assert not node.reservations.reserved(B, 0)
+        yield node
 
 
-async def test_a_policy_cannot_bid_the_same_tokens_twice():
-    async with running() as node:
-        node.policy = lambda view, _: (
-            [
-                api.Act(offered.order, USD, offered.asked_amount, 1, "all")
-                for offered in view.orders
-            ],
-            b"",
-        )
-        node.env.open(), node.env.open()
-        assert len(await node.view()) == 1
-        assert node.reservations.reserved(B, 0) == {node.env.token(B): 990 * USD}
-        node.env.open(gives=2_000 * USD)
-        assert await node.view() == []
+async def test_the_filler_bids_its_profit_and_delivers_only_after_the_award(node):
+    order = node.env.open()
+    (bid,) = await node.view()
+    assert (bid.subject, bid.payee) == (order, payee(ME))
+    assert 9 * USD < bid.price < 9.4 * USD  # a spread of 10, less gas, way back and minimum
+    for _ in range(COMMIT_VIEWS):
+        assert (await node.view(), node.sent) == ([], [])
+    await node.view()
+    assert node.env.orders.awards[0].keeper == ME
+    await node.view()
+    assert len(node.sent) == 2
+    assert not node.reservations.reserved(B, 0)
 
 
-async def test_an_order_whose_recipient_the_token_blocks_gets_no_bid():
-    async with running() as node:
-        node.blocked, order = True, node.env.open()
-        assert await node.view() == []
-        assert "blocked" in node.filler.status()["unfillable"]["0x" + order.hex()]
+async def test_a_policy_cannot_bid_the_same_tokens_twice(node):
+    node.policy = lambda view, _: (
+        [api.Act(offered.order, USD, offered.asked_amount, 1, "all") for offered in view.orders],
+        b"",
+    )
+    for _ in range(2):
+        node.env.open()
+    assert len(await node.view()) == 1
+    assert node.reservations.reserved(B, 0) == {node.env.token(B): 990 * USD}
+    node.env.open(gives=2_000 * USD)
+    assert await node.view() == []
+
+
+async def test_an_order_whose_recipient_the_token_blocks_gets_no_bid(node):
+    node.blocked, order = True, node.env.open()
+    assert await node.view() == []
+    assert "blocked" in node.filler.status()["unfillable"]["0x" + order.hex()]
 
 
 async def test_a_keeper_that_is_not_live_does_not_bid():
@@ -167,158 +166,150 @@ async def test_a_keeper_that_is_not_live_does_not_bid():
         assert await node.view() == []
 
 
-async def test_the_second_rank_waits_for_its_turn():
-    async with running() as node:
-        node.env.awarded({RIVAL: 9 * USD, ME: USD})
-        while node.env.orders.awards[0].keeper == RIVAL:
-            assert node.sent == []
-            await node.view()
-        assert len(node.sent) == 2
-
-
-async def test_an_order_that_would_expire_before_a_miss_is_final_is_filled_after_the_window():
-    async with running() as node:
-        node.env.awarded({RIVAL: 9 * USD}, life_s=50)
-        await node.view()
+async def test_the_second_rank_waits_for_its_turn(node):
+    node.env.awarded({RIVAL: 9 * USD, ME: USD})
+    while node.env.orders.awards[0].keeper == RIVAL:
         assert node.sent == []
-        node.env.chains[B].elapse(30)  # these blocks are not final
-        node.filler.on_final(node.env.snapshot)
-        await trio.testing.wait_all_tasks_blocked()
-        assert len(node.sent) == 2
-
-
-async def test_a_winner_repeats_a_failed_delivery_a_few_times():
-    async with running() as node:
-        node.status = Status.REVERTED
-        node.env.awarded({ME: USD})
-        for _ in range(MAX_TRIES + 2):
-            await node.view()
-        assert len({intent.key for intent in node.sent}) == len(node.sent) == MAX_TRIES
-
-
-async def test_an_order_whose_tries_have_failed_is_overdue_until_a_rival_fills_it(autojump_clock):
-    async with running() as node:
-        overdue = OverdueWork(node.filler.pending)
-
-        async def alerts_after(seconds):
-            for _ in range(seconds // 5):
-                await trio.sleep(5)
-                node.filler.on_final(node.env.snapshot)
-                conditions = overdue.conditions()
-            return [condition.cause for condition in conditions if condition.subject]
-
-        node.status = Status.REVERTED
-        node.env.awarded({ME: USD})
-        for _ in range(MAX_TRIES):
-            await node.view()
-        assert await alerts_after(30) == []
-        (alert,) = await alerts_after(120)
-        assert "the undelivered order" in alert
-        assert "reverted" in alert
-        assert len(await alerts_after(1_000)) == 1
-        node.blocked = True
-        node.revert = "intents: filled already"
-        assert await alerts_after(60) == []
-
-
-async def test_a_winner_resets_the_allowance_that_a_lost_fill_left():
-    """USDT on Ethereum changes an allowance only from or to zero."""
-    async with running() as node:
-        allowances, send = [5], node.submit
-
-        async def submit(request, wait_for_finality):
-            outcome = await send(request, wait_for_finality)
-            is_approval = request.to != node.env.network.chain(B).contract("Intents")
-            amount = int.from_bytes(request.data[-32:]) if is_approval else 0
-            if amount and allowances[-1]:
-                return TaskOutcome(request.key, Status.REFUSED, Reason.REVERTED)
-            allowances.append(amount)
-            return outcome
-
-        node.submit = submit
-        node.env.awarded({ME: USD})
         await node.view()
-        assert allowances == [5, 0, 990 * USD, 0]
+    assert len(node.sent) == 2
+
+
+async def test_an_order_that_would_expire_before_a_miss_is_final_is_filled_after_the_window(node):
+    node.env.awarded({RIVAL: 9 * USD}, life_s=50)
+    await node.view()
+    assert node.sent == []
+    node.env.chains[B].elapse(30)  # these blocks are not final
+    node.filler.on_final(node.env.snapshot)
+    await trio.testing.wait_all_tasks_blocked()
+    assert len(node.sent) == 2
+
+
+async def test_a_winner_repeats_a_failed_delivery_a_few_times(node):
+    node.status = Status.REVERTED
+    node.env.awarded({ME: USD})
+    for _ in range(MAX_TRIES + 2):
+        await node.view()
+    assert len({intent.key for intent in node.sent}) == len(node.sent) == MAX_TRIES
+
+
+async def test_an_order_whose_tries_have_failed_is_overdue_until_a_rival_fills_it(
+    node, autojump_clock
+):
+    overdue = OverdueWork(node.filler.pending)
+
+    async def alerts_after(seconds):
+        for _ in range(seconds // 5):
+            await trio.sleep(5)
+            node.filler.on_final(node.env.snapshot)
+            conditions = overdue.conditions()
+        return [condition.cause for condition in conditions if condition.subject]
+
+    node.status = Status.REVERTED
+    node.env.awarded({ME: USD})
+    for _ in range(MAX_TRIES):
+        await node.view()
+    assert await alerts_after(30) == []
+    (alert,) = await alerts_after(120)
+    assert "the undelivered order" in alert
+    assert "reverted" in alert
+    assert len(await alerts_after(1_000)) == 1
+    node.blocked = True
+    node.revert = "intents: filled already"
+    assert await alerts_after(60) == []
+
+
+async def test_a_winner_resets_the_allowance_that_a_lost_fill_left(node):
+    """USDT on Ethereum changes an allowance only from or to zero."""
+    allowances, send = [5], node.submit
+
+    async def submit(request, wait_for_finality):
+        outcome = await send(request, wait_for_finality)
+        is_approval = request.to != node.env.network.chain(B).contract("Intents")
+        amount = int.from_bytes(request.data[-32:]) if is_approval else 0
+        if amount and allowances[-1]:
+            return TaskOutcome(request.key, Status.REFUSED, Reason.REVERTED)
+        allowances.append(amount)
+        return outcome
+
+    node.submit = submit
+    node.env.awarded({ME: USD})
+    await node.view()
+    assert allowances == [5, 0, 990 * USD, 0]
 
 
 @pytest.mark.parametrize(("is_confirmed", "fills"), [(False, 7), (True, 1)])
 async def test_a_refused_fill_is_repeated_unless_it_reverts_at_its_approvals_block(
-    autojump_clock, is_confirmed, fills
+    node, autojump_clock, is_confirmed, fills
 ):
-    async with running() as node:
-        refused, send = [], node.submit
+    refused, send = [], node.submit
 
-        async def submit(request, wait_for_finality):
-            if request.to != node.env.network.chain(B).contract("Intents"):
-                return await send(request, wait_for_finality)
-            refused.append(request)
-            return TaskOutcome(request.key, Status.REFUSED, Reason.REVERTED)
-
-        node.submit, node.blocked = submit, is_confirmed
-        node.env.awarded({ME: USD})
-        await node.view()
-        await trio.sleep(60)
-        assert (len(node.sent), len(refused)) == (1, fills)
-
-
-async def test_awards_are_delivered_by_their_windows_and_before_other_orders():
-    async with running() as node:
-        env, mined, send = node.env, trio.Event(), node.submit
-
-        async def submit(request, wait_for_finality):
-            await mined.wait()
+    async def submit(request, wait_for_finality):
+        if request.to != node.env.network.chain(B).contract("Intents"):
             return await send(request, wait_for_finality)
+        refused.append(request)
+        return TaskOutcome(request.key, Status.REFUSED, Reason.REVERTED)
 
-        node.submit = submit
-        for _ in range(5):
-            env.open(gives=9 * USD, asks=5 * USD)
-        env.view()
-        env.view(skip=TASK_VIEWS)  # they are now filled without an auction
-        await node.view()
-        orders = [env.open(gives=100 * USD, asks=90 * USD) for _ in range(4)]
-        env.view()
-        env.bid(orders, {ME: USD})
-        await node.view()
-        mined.set()
-        await trio.testing.wait_all_tasks_blocked()
-        fills = node.sent[1::2]
-        by_window = sorted(env.orders.awards, key=lambda award: award.until)
-        assert [fill.data[4:36] for fill in fills[1:5]] == [one.task.order for one in by_window]
-        assert [fill.cap_usd for fill in fills] == [150, *[160] * 4, *[150] * 4]
+    node.submit, node.blocked = submit, is_confirmed
+    node.env.awarded({ME: USD})
+    await node.view()
+    await trio.sleep(60)
+    assert (len(node.sent), len(refused)) == (1, fills)
 
 
-async def test_an_order_whose_fill_is_not_final_yet_costs_no_approval():
-    async with running() as node:
-        node.blocked, node.revert = True, "intents: filled already"
-        node.env.awarded({ME: USD})
-        await node.view()
-        assert node.sent == []
+async def test_awards_are_delivered_by_their_windows_and_before_other_orders(node):
+    env, mined, send = node.env, trio.Event(), node.submit
+
+    async def submit(request, wait_for_finality):
+        await mined.wait()
+        return await send(request, wait_for_finality)
+
+    node.submit = submit
+    for _ in range(5):
+        env.open(gives=9 * USD, asks=5 * USD)
+    env.view()
+    env.view(skip=TASK_VIEWS)  # they are now filled without an auction
+    await node.view()
+    orders = [env.open(gives=100 * USD, asks=90 * USD) for _ in range(4)]
+    env.view()
+    env.bid(orders, {ME: USD})
+    await node.view()
+    mined.set()
+    await trio.testing.wait_all_tasks_blocked()
+    fills = node.sent[1::2]
+    by_window = sorted(env.orders.awards, key=lambda award: award.until)
+    assert [fill.data[4:36] for fill in fills[1:5]] == [one.task.order for one in by_window]
+    assert [fill.cap_usd for fill in fills] == [150, *[160] * 4, *[150] * 4]
+
+
+async def test_an_order_whose_fill_is_not_final_yet_costs_no_approval(node):
+    node.blocked, node.revert = True, "intents: filled already"
+    node.env.awarded({ME: USD})
+    await node.view()
+    assert node.sent == []
 
 
 @pytest.mark.parametrize("is_awarded", [True, False])
-async def test_a_rivals_fill_is_logged_only_for_an_own_award_and_only_once(is_awarded):
-    async with running() as node:
-        node.blocked, node.revert = True, "intents: filled already"
-        if is_awarded:
-            node.env.awarded({ME: USD})
-        else:
-            node.env.open()
-            node.env.view()
-            node.env.view(skip=TASK_VIEWS)
-        with capture_logs() as events:
-            for _ in range(3):
-                await node.view()
-        levels = [event["log_level"] for event in events if event["event"] == "order_delivery"]
-        assert levels.count("info") == is_awarded
-
-
-async def test_an_order_that_no_round_awards_is_filled_in_turn():
-    async with running() as node:
+async def test_a_rivals_fill_is_logged_only_for_an_own_award_and_only_once(node, is_awarded):
+    node.blocked, node.revert = True, "intents: filled already"
+    if is_awarded:
+        node.env.awarded({ME: USD})
+    else:
         node.env.open()
         node.env.view()
         node.env.view(skip=TASK_VIEWS)
-        assert await node.view() == []
-        assert len(node.sent) == 2
+    with capture_logs() as events:
+        for _ in range(3):
+            await node.view()
+    levels = [event["log_level"] for event in events if event["event"] == "order_delivery"]
+    assert levels.count("info") == is_awarded
+
+
+async def test_an_order_that_no_round_awards_is_filled_in_turn(node):
+    node.env.open()
+    node.env.view()
+    node.env.view(skip=TASK_VIEWS)
+    assert await node.view() == []
+    assert len(node.sent) == 2
 
 
 def test_liquidations_come_before_orders_in_a_full_vector():

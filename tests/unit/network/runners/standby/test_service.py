@@ -153,6 +153,15 @@ class Rig:
     def problems(self):
         return " | ".join(text for _, text in conditions.health(self.report).reasons)
 
+    def notes(self):
+        return [text for _, text in conditions.health(self.report).notes]
+
+    def listed(self, count=1, **terms):
+        """Lock orders, decide the view that lists them, and return the last one."""
+        orders = [self.env.lock(**terms) for _ in range(count)]
+        self.env.view()
+        return orders[-1]
+
     def request(self, order, amount):
         before = self.progress.get(order, StandbyProgress())
         self.progress[order] = replace(before, requested_at=self.now, unfilled=amount)
@@ -215,7 +224,8 @@ class Rig:
         return await self.submit(next(one for one in self.open if one.key == key), False)
 
     async def submit(self, request, wait_for_finality):
-        self.open += [request] * (request not in self.open)
+        if request not in self.open:
+            self.open.append(request)
         await trio.sleep(self.submit_s)
         self.open.remove(request)
         if request.to == self.env.token(B):
@@ -289,8 +299,7 @@ async def test_the_dashboard_the_gauges_and_the_command_show_the_same_inventory(
 
 
 async def test_a_request_ends_a_long_pause_from_before_the_duty(autojump_clock, rig):
-    order = rig.env.lock()
-    rig.env.view()
+    order = rig.listed()
     rig.price, rig.refusal = CRASH, "standby: insolvent"
     async with rig.running():
         await trio.sleep(600)
@@ -319,8 +328,7 @@ async def test_with_many_orders_one_call_per_poll_finds_a_price_and_a_second_fin
 ):
     rig, small = Rig(policy=True), {"budget": 500 * USD, "minimum": 100 * USD, "fee_ppm": 20_000}
     orders = [rig.env.lock(borrower=at.to_bytes(20), **small) for at in range(500)]
-    weak = rig.env.lock(borrower=b"w" * 20, below_ppm=1_290_000, **small)
-    rig.env.view()
+    weak = rig.listed(borrower=b"w" * 20, below_ppm=1_290_000, **small)
     async with rig.running():
         rig.reads = 0
         await trio.sleep(10 * POLL_S)
@@ -459,8 +467,7 @@ async def test_a_keeper_steps_in_for_another_or_as_a_member_requests(
 async def test_a_lock_from_after_the_committee_stopped_is_filled_only_once_it_runs(
     autojump_clock, rig
 ):
-    earlier = rig.env.lock(borrower=b"e" * 20)
-    rig.env.view()
+    earlier = rig.listed(borrower=b"e" * 20)
     for model in rig.env.chains.values():
         model.number += 100
     later = rig.env.lock(borrower=b"l" * 20)
@@ -531,11 +538,11 @@ async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_clo
         rig.unpaid, rig.refusal = USD, "standby: token refused"
         await trio.sleep(CHECK_S)
         assert rig.service.known.book.get(order) is None
-        assert "standby: token refused" in conditions.health(rig.report).notes[0][1]
+        assert "standby: token refused" in rig.notes()[0]
         rig.refusal = ""
         await trio.sleep(2 * CHECK_S)
         assert not rig.unpaid
-        assert not conditions.health(rig.report).notes
+        assert not rig.notes()
         rig.reads = 0
         await trio.sleep(CHECK_S)
         assert not rig.reads
@@ -618,9 +625,7 @@ def duty_bidder(rig, bidder=None, native_price=3_000 * E8):
 
 async def test_open_bids_and_duties_together_never_exceed_the_inventory(autojump_clock, rig):
     rig.duty(rig.me)
-    for _ in range(4):
-        rig.env.lock()
-    rig.env.view()
+    rig.listed(4)
     round_, bidder, _ = duty_bidder(rig)
     async with rig.running():
         bids = await round_()
@@ -642,9 +647,7 @@ async def test_a_keeper_bids_for_no_more_duties_than_it_can_fill_in_one_window(
     monkeypatch.setattr("keeper.network.runners.standby.capacity.MAX_IN_FLIGHT", 4)
     rig, dust = Rig(policy=True), {"budget": USD, "minimum": USD}
     rig.duty(rig.me, **dust)
-    for _ in range(8):
-        rig.env.lock(window=300, **dust)
-    rig.env.view()
+    rig.listed(8, window=300, **dust)
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         assert len(await round_()) == max_duties(B, 30) - 1 == 3
@@ -710,11 +713,11 @@ async def test_a_small_duty_lapses_for_a_better_order(autojump_clock, monkeypatc
     for _ in range(2):
         rig.duty(rig.me, budget=USD, minimum=USD, premium=20_000, penalty=0)
     rig.env.wait(DUTY_S - 1_800)
-    better, (round_, _, _) = rig.env.lock(), duty_bidder(rig)
-    rig.env.view()
+    better = rig.listed()
+    round_, _, _ = duty_bidder(rig)
     async with rig.running():
         (renewal,) = await round_()
-        assert "does not bid for 2 orders" in conditions.health(rig.report).notes[0][1]
+        assert "does not bid for 2 orders" in rig.notes()[0]
         rig.env.bid([renewal.subject], {rig.me: 0})
         rig.env.wait_for_notice()
         rig.env.wait(1_900)
@@ -730,8 +733,7 @@ async def test_an_order_with_a_short_window_must_outweigh_all_duties_that_it_dis
     for _ in range(4):
         rig.duty(rig.me, window=60, premium=2 * USD, **dust)
     rig.env.wait(DUTY_S - 1_800)
-    rig.env.lock(window=36, premium=premium, **dust)
-    rig.env.view()
+    rig.listed(window=36, premium=premium, **dust)
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         assert len(await round_()) == renewed
@@ -755,11 +757,11 @@ async def test_a_keeper_renews_what_its_inventory_covers_although_a_view_lists_f
 async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojump_clock, rig):
     rig.env.bond(rig.me, rig.env.wei(2 * BUDGET))
     rig.env.lock(budget=3 * BUDGET, minimum=BUDGET, premium=50 * USD)
-    small, (round_, _, _) = rig.env.lock(), duty_bidder(rig)
-    rig.env.view()
+    small = rig.listed()
+    round_, _, _ = duty_bidder(rig)
     async with rig.running():
         assert [bid.subject for bid in await round_()] == [small]
-        assert "1 order, because its bond is too small" in conditions.health(rig.report).notes[0][1]
+        assert "1 order, because its bond is too small" in rig.notes()[0]
 
 
 @pytest.mark.parametrize("pause_s", [1, PERIOD_MS // 1000])
@@ -772,8 +774,8 @@ async def test_orders_that_the_keeper_does_not_get_leave_the_inventory_to_others
     rig.inventory, rig.latency_s = BUDGET, latency_s
     for _ in range(2):
         rig.env.lock(premium=50 * USD)
-    other, (round_, _, _) = rig.env.lock(window=300), duty_bidder(rig)
-    rig.env.view()
+    other = rig.listed(window=300)
+    round_, _, _ = duty_bidder(rig)
     async with rig.running():
         await trio.sleep(30)
         for _ in range(2 * attempts):
@@ -784,8 +786,7 @@ async def test_orders_that_the_keeper_does_not_get_leave_the_inventory_to_others
 
 async def test_routing_sees_a_bid_that_may_still_win(autojump_clock):
     rig, routing = Rig(policy=True), Mock()
-    order = rig.env.lock()
-    rig.env.view()
+    order = rig.listed()
     costs, bidder = Mock(native_price=lambda *_: 3_000 * E8), Mock(subjects=set)
     bids = DutyBidder(rig.service, InlinePolicy(), rig.env.setting, costs, bidder, lambda: 10**20)
     async with rig.running():
@@ -799,8 +800,7 @@ async def test_routing_sees_a_bid_that_may_still_win(autojump_clock):
 async def test_a_bid_needs_a_recent_balance(autojump_clock, latency_s, left, bids, rig):
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
-        rig.env.lock()
-        rig.env.view()
+        rig.listed()
     assert not await round_()  # it waits for the loan's reading
     await trio.sleep(60)
     rig.latency_s, rig.inventory = latency_s, left
@@ -818,12 +818,11 @@ async def test_a_fills_fee_comes_from_the_senders_receipt(autojump_clock):
 
 
 async def test_a_keeper_without_gas_for_a_crash_bids_for_no_duty(autojump_clock, rig):
-    rig.env.lock()
-    rig.env.view()
+    rig.listed()
     rig.wei, (round_, _, _) = 10**9, duty_bidder(rig)
     async with rig.running():
         assert not await round_()
-        assert "it bids for no new duty" in conditions.health(rig.report).notes[0][1]
+        assert "it bids for no new duty" in rig.notes()[0]
 
 
 async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_crash(
@@ -833,15 +832,14 @@ async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_cra
     rig = Rig(policy=True)
     rig.wei = 10**24
     rig.duty(rig.me)
-    rig.env.lock()
-    rig.env.view()
+    rig.listed()
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         with monkeypatch.context() as polygon:
             polygon.setitem(FACTS, B, FACTS[137])
             assert not await round_()
             assert "allows it 555 gwei, and a crash's fee is 2,000" in rig.problems()
-            assert "it bids for no duty" in conditions.health(rig.report).notes[0][1]
+            assert "it bids for no duty" in rig.notes()[0]
         rig.env.wait(PERIOD_MS // 1000)
         assert await round_()
         assert not rig.problems()
@@ -888,8 +886,7 @@ async def test_a_members_requests_leave_its_dutys_gas_at_the_current_fee(
 async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock, rig):
     rig.duty(rig.me)
     rig.duty(rig.me)
-    rig.env.lock()
-    rig.env.view()
+    rig.listed()
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         needs = [rig.service.chains[B].inventory.gas(fills).crash_wei for fills in (1, 2)]
@@ -900,7 +897,7 @@ async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock, rig)
         await trio.sleep(POLL_S + 1)
         assert not rig.problems()
         assert not await round_()
-        assert "for 3 fills in a crash" in conditions.health(rig.report).notes[0][1]
+        assert "for 3 fills in a crash" in rig.notes()[0]
 
 
 @pytest.mark.parametrize("native_price", [3_000 * E8, E8 // 5])
@@ -939,8 +936,7 @@ async def test_the_gas_of_a_ready_keeper_lets_all_fills_be_pending_at_once(
 async def test_a_duty_that_stays_in_auction_is_offered_again_only_in_the_next_period(
     autojump_clock, premium, calls, rig
 ):
-    rig.env.lock(premium=premium)
-    rig.env.view()
+    rig.listed(premium=premium)
     round_, _, policy = duty_bidder(rig)
     async with rig.running():
         for _ in range(10):
@@ -962,8 +958,7 @@ async def test_the_first_inventory_is_approved_before_any_order_exists(autojump_
 async def test_a_fill_for_another_order_leaves_the_inventory_of_an_open_bid(autojump_clock, rig):
     rig.inventory, (round_, bidder, _) = BUDGET, duty_bidder(rig)
     rig.env.lock(borrower=b"b" * 20)
-    other = rig.env.lock(premium=0)
-    rig.env.view()
+    other = rig.listed(premium=0)
     async with rig.running():
         assert bidder.commit(1, await round_(), 10**20, bytes(32), lambda _: bytes(64))
         rig.request(other, BUDGET)
@@ -975,8 +970,7 @@ async def test_a_fill_for_another_order_leaves_the_inventory_of_an_open_bid(auto
 async def test_a_bid_leaves_the_inventory_of_an_unmined_fill(autojump_clock, restarts, rig):
     rig.inventory, (round_, _, _) = BUDGET, duty_bidder(rig)
     rig.env.lock(borrower=b"b" * 20)
-    other = rig.env.lock(premium=0)
-    rig.env.view()
+    other = rig.listed(premium=0)
     async with rig.running():
         rig.submit_s = 600
         rig.request(other, BUDGET)
@@ -991,9 +985,7 @@ async def test_a_bid_leaves_the_inventory_of_an_unmined_fill(autojump_clock, res
 
 
 async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(autojump_clock, rig):
-    for _ in range(5):
-        rig.env.lock()
-    rig.env.view()
+    rig.listed(5)
     round_, _, policy = duty_bidder(rig)
 
     async def decide(view):
@@ -1002,10 +994,7 @@ async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(auto
     policy.decide = decide
     async with rig.running():
         assert len(await round_()) == 3
-        assert (
-            "needs 10,000 USDC, and 0 are not reserved"
-            in conditions.health(rig.report).notes[-1][1]
-        )
+        assert "needs 10,000 USDC, and 0 are not reserved" in rig.notes()[-1]
 
 
 @pytest.mark.parametrize(("fee_ppm", "fills"), [(0, 0), (999, 0), (3_000, 1)])
@@ -1024,8 +1013,7 @@ async def test_before_its_duty_begins_a_keeper_fills_only_at_a_profit(
 
 
 async def test_a_network_without_a_market_for_the_native_token_gets_bids(autojump_clock, rig):
-    rig.env.lock()
-    rig.env.view()
+    rig.listed()
     round_, _, _ = duty_bidder(rig, native_price=0)
     async with rig.running():
         assert len(await round_()) == 1
@@ -1042,15 +1030,14 @@ async def test_a_network_without_a_market_for_the_native_token_gets_bids(autojum
 async def test_a_keeper_says_why_it_does_not_bid_until_the_order_has_a_keeper(
     autojump_clock, terms, reason, rig
 ):
-    order = rig.env.lock(**terms)
-    rig.env.view()
+    order = rig.listed(**terms)
     round_, _, _ = duty_bidder(rig)
     async with rig.running():
         assert not await round_()
-        assert reason in conditions.health(rig.report).notes[0][1]
+        assert reason in rig.notes()[0]
         rig.env.bid([order], {rig.other: 0})
         await round_()
-        assert not conditions.health(rig.report).notes
+        assert not rig.notes()
 
 
 def test_the_route_lists_all_orders_of_a_dutys_account_and_each_keepers_free_bond():
@@ -1071,8 +1058,7 @@ def test_the_route_lists_all_orders_of_a_dutys_account_and_each_keepers_free_bon
 
 
 async def test_a_bid_that_no_round_has_taken_ends_its_reservation(autojump_clock, rig):
-    order = rig.env.lock()
-    rig.env.view()
+    order = rig.listed()
     costs, bidder = Mock(native_price=lambda *_: 3_000 * E8), Mock(subjects=set)
     bids = DutyBidder(rig.service, InlinePolicy(), rig.env.setting, costs, bidder, lambda: 10**20)
     async with rig.running():

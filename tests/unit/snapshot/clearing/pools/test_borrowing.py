@@ -33,11 +33,9 @@ HOURLY = 20_000 * USD * 0.6 / 8_760
 
 def run(env, seconds=0, views=12):
     """Let time pass, then decide views, deliver their decisions and check the sums."""
-    for chain in env.chains.values():
-        chain.halted_s += seconds
+    env.pause(seconds)
     for _ in range(views):
-        for decision in env.view().decisions:
-            env.bring(decision)
+        env.run(1)
         tables = {chain: model.table for chain, model in env.chains.items()}
         assert not imbalances(NETWORK, tables, env.snapshot.state.rules)
 
@@ -127,8 +125,7 @@ def test_small_fees_count_at_once_and_are_transferred_together_or_after_the_clos
     assert (ledger(env).nonce, paid(env)) == (2, pytest.approx(9 * HOURLY, rel=0.01))
 
 
-def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
-    env = ClearingEnv()
+def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss(env):
     env.deposit(LENA, A, 50_000 * USD)
     env.request_pool(LENA, lend=50_000 * USD)
     run(env, views=24)
@@ -163,8 +160,7 @@ def test_the_parameters_need_possible_values(name, value):
         Parameters.decode(raw)
 
 
-def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once():
-    env = ClearingEnv()
+def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once(env):
     env.bond_members()
     env.deposit(HOUSE, A, 10_000 * USD)
     run(env)
@@ -191,8 +187,7 @@ def test_short_steps_add_up_to_the_whole_rise():
     assert sum(curve.rise_ppm(second, second + 1) for second in range(HOUR_S)) == 1
 
 
-def test_an_open_loss_counts_as_used_although_no_lender_waits():
-    env = ClearingEnv()
+def test_an_open_loss_counts_as_used_although_no_lender_waits(env):
     env.prices[ETH] = 1_250 * E8
     env.deposit(HOUSE, A, 50_000 * USD)
     hold(env, ALICE)

@@ -52,8 +52,7 @@ def less_reserve(amount: int) -> int:
 def with_position(env: ClearingEnv, size: int) -> None:
     env.deposit(ALICE, A, 2_000 * USD)
     env.request_credit(ALICE, 1_000 * USD)
-    for decision in env.view().decisions:
-        env.bring(decision)
+    env.run(1)
     env.increase(ALICE, size)
 
 
@@ -113,8 +112,7 @@ def test_a_credit_that_a_newer_one_overtook_is_not_waited_for(env) -> None:
 def test_a_pool_credit_is_renewed_at_half_time(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
-    for chain in (A, B):
-        env.chains[chain].elapse(LIFETIME_S // 2)
+    env.elapse(LIFETIME_S // 2)
     assert lend(env) == 1
     _, number, expiry = env.chains[B].credits[HOUSE]
     assert number == 2
@@ -150,6 +148,5 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limit
 def test_a_credit_that_expired_while_the_network_was_down_is_renewed(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
-    for chain in (A, B):
-        env.chains[chain].elapse(2 * LIFETIME_S)
+    env.elapse(2 * LIFETIME_S)
     assert lend(env) == 1

@@ -250,8 +250,7 @@ def test_the_side_without_an_award_keeps_the_rate_and_finds_bids(owner_closes):
 def test_a_capped_bonus_grows_until_it_pays_for_gas():
     env, gas_price = network_with([20, -20]), 20 * 10**9
     assert not policy_bids(env, gas_price)
-    for _ in range(2 * HALVING_VIEWS + 1):
-        env.view()
+    env.pass_views(2 * HALVING_VIEWS + 1)
     assert len(policy_bids(env, gas_price)) == 2
 
 

@@ -23,8 +23,7 @@ def near_env(traders: int = 1) -> ClearingEnv:
     for number in range(1, traders + 1):
         env.deposit(trader(number), A, 1_000 * USD)
         env.request_credit(trader(number), 400 * USD)
-    for credit in env.view().decisions:
-        env.bring(credit)
+    env.run(1)
     for number in range(1, traders + 1):
         env.increase(trader(number), 4 * UNIT)
     env.view()

@@ -32,8 +32,7 @@ def fallen(size: dict[bytes, int]) -> ClearingEnv:
     for account, units in size.items():
         env.deposit(account, A, units * 250 * USD)
         env.request_credit(account, units * 100 * USD)
-    for decision in env.view().decisions:
-        env.bring(decision)
+    env.run(1)
     for account, units in size.items():
         env.increase(account, units * UNIT)
     env.prices[ETH] = 1_820 * 10**8
@@ -73,8 +72,7 @@ def test_several_tiny_positions_of_an_account_displace_no_larger_one(
     assert LARGE in tasks(env)
 
 
-def test_tiny_positions_do_not_shield_a_partial_hedge(monkeypatch):
-    env = ClearingEnv()
+def test_tiny_positions_do_not_shield_a_partial_hedge(env, monkeypatch):
     env.deposit(LARGE, A, 5_000 * USD)
     env.chains[A].set_position(LARGE, ETH, 100 * UNIT, -200_000 * USD)
     env.chains[B].set_position(LARGE, ETH, -60 * UNIT, 120_000 * USD)
@@ -103,8 +101,7 @@ def test_a_task_outlasts_a_few_stale_views():
     most, price = env.setting.faults + SPARE_STALE_VIEWS, env.prices[ETH]
     for _ in range(2):
         del env.prices[ETH]
-        for _ in range(most):
-            env.view()
+        env.pass_views(most)
         env.prices[ETH] = price
         env.view()
     (last,) = env.competition.tasks
@@ -134,8 +131,7 @@ def test_a_task_that_only_an_idle_bond_covers_shrinks_until_a_bidder_can_win_it(
     env.bond(KEEPER, whole.lock // 3)
     env.auction({KEEPER: {whole.target.subject: 20 * USD}})
     assert env.competition.awards == ()
-    for _ in range(4 * HALVING_VIEWS):
-        env.view()
+    env.pass_views(4 * HALVING_VIEWS)
     award(env, LARGE)
     assert whole.value // 4 < env.competition.awards[0].task.value <= whole.value // 3
 
@@ -145,8 +141,7 @@ def test_a_task_keeps_its_size_while_more_than_f_members_hold_all_their_awards(m
     env = fallen({LARGE: 40, SMALL: 1, OTHER: 1})
     competition = replace(env.parameters.competition, open_awards=1)
     env.setting = replace(env.setting, parameters=replace(env.parameters, competition=competition))
-    for _ in range(COMMIT_VIEWS):  # a younger task would need the bids of f + 1 members
-        env.view()
+    env.pass_views(COMMIT_VIEWS)  # a younger task would need the bids of f + 1 members
     *small, whole = env.competition.tasks
     winners = dict(zip(env.addresses[:members], small, strict=False))
     env.bond(KEEPER, whole.lock)
@@ -154,8 +149,7 @@ def test_a_task_keeps_its_size_while_more_than_f_members_hold_all_their_awards(m
         env.bond(member, whole.lock // 2)
     env.auction({member: {won.target.subject: won.reserve} for member, won in winners.items()})
     assert len(env.competition.awards) == members
-    for _ in range(HALVING_VIEWS):
-        env.view()
+    env.pass_views(HALVING_VIEWS)
     assert (env.competition.tasks[-1].value < whole.value) is shrinks
 
 
