@@ -46,20 +46,13 @@ def losses_by_time(
     parameters: MarginParameters, exposure: Mapping[bytes, int]
 ) -> list[tuple[int, int]]:
     """Return (seconds, largest loss within them in µUSD) for each of these durations."""
+
+    def loss(underlying: bytes, seconds: int) -> int:
+        haircut = latency_haircut(parameters.latency, parameters.underlying_of[underlying], seconds)
+        return ceil_div(abs(exposure[underlying]) * haircut, PPM)
+
     return [
-        (
-            seconds,
-            sum(
-                ceil_div(
-                    abs(value)
-                    * latency_haircut(
-                        parameters.latency, parameters.underlying_of[underlying], seconds
-                    ),
-                    PPM,
-                )
-                for underlying, value in sorted(exposure.items())
-            ),
-        )
+        (seconds, sum(loss(underlying, seconds) for underlying in sorted(exposure)))
         for seconds in parameters.latency.bucket_s
     ]
 

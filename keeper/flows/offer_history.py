@@ -10,9 +10,9 @@ Amounts and outcomes come from the contract state that consensus finalized (the 
 endpoint is trusted only for times.
 """
 
+from functools import partial
 from typing import Any
 
-from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.log_ranges import read_logs
 from keeper.common.errors import RemoteFault
@@ -44,10 +44,7 @@ async def recent_deliveries(
     logs: dict[ChainId, list[LoggedEvent]] = {}
     for ref in state.view.header.cut:  # the legs of a flow may be on any chain
         if state.spec.chain(ref.chain).contract("Escrow") is not None:
-
-            async def read(client: EvmChain, ref: CutBlock = ref) -> list[LoggedEvent]:
-                return await _escrow_logs(client.endpoints, state.spec.chain(ref.chain), ref)
-
+            read = partial(_escrow_logs, state.spec.chain(ref.chain), ref)
             logs[ref.chain] = await session.read(ref.chain, read)
     offer_flows = flows_by_offer(state.spec, state.tables, logs, offers)
     blocks: dict[ChainId, set[int]] = {}
@@ -56,17 +53,11 @@ async def recent_deliveries(
             blocks.setdefault(chain, set()).add(number)
     times: dict[Block, int] = {}
     for chain, numbers in sorted(blocks.items()):
-
-        async def read_times(
-            client: EvmChain, chain: ChainId = chain, numbers: set[int] = numbers
-        ) -> dict[Block, int]:
-            return await _block_times(client.endpoints, chain, sorted(numbers))
-
-        times |= await session.read(chain, read_times)
+        times |= await session.read(chain, partial(_block_times, chain, sorted(numbers)))
     return deliveries(offer_flows, times)
 
 
-async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[LoggedEvent]:
+async def _escrow_logs(chain: ChainSpec, ref: CutBlock, client: EvmChain) -> list[LoggedEvent]:
     escrow = chain.contract("Escrow")
     assert escrow is not None, f"chain {chain.id} has no escrow"
     # The escrow logs `Prepared` for a leg's security deposit or lock, and `Settled` for an outcome.
@@ -77,7 +68,7 @@ async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[
     ):
         last = min(ref.number, first + LOG_SPAN - 1)
         query = {"address": "0x" + escrow.hex(), "topics": [topics]}
-        logs += await read_logs(rpc, query, first, last, _parse_logs)
+        logs += await read_logs(client.endpoints, query, first, last, _parse_logs)
     return logs
 
 
@@ -97,13 +88,13 @@ def _parse_log(row: dict[str, Any]) -> LoggedEvent:
     )
 
 
-async def _block_times(rpc: Endpoints, chain: ChainId, numbers: list[int]) -> dict[Block, int]:
+async def _block_times(chain: ChainId, numbers: list[int], client: EvmChain) -> dict[Block, int]:
     times: dict[Block, int] = {}
     try:
         for start in range(0, len(numbers), BLOCKS_PER_BATCH):
             part = numbers[start : start + BLOCKS_PER_BATCH]
             calls = [("eth_getBlockByNumber", [hex(number), False]) for number in part]
-            for number, block in zip(part, await rpc.batch(calls), strict=True):
+            for number, block in zip(part, await client.endpoints.batch(calls), strict=True):
                 times[chain, number] = int(block["timestamp"], 16)
     except (KeyError, TypeError, ValueError) as error:
         raise RemoteFault("endpoints", Reason.MALFORMED, f"a malformed block: {error}") from error

@@ -112,11 +112,9 @@ def flows_by_offer(
     for flow, legs in _committed_flows(network, tables, frozenset(offer.maker for offer in unique)):
         payers = {leg.payer for leg in legs}
         for offer in unique:
-            fee = (
-                _observed_fee_ppm(network, tables, flow, legs, offer)
-                if offer.maker in payers
-                else None
-            )
+            if offer.maker not in payers:
+                continue
+            fee = _observed_fee_ppm(network, tables, flow, legs, offer)
             offer_flow = None if fee is None else _offer_flow(steps, flow, legs, offer, fee)
             if offer_flow is not None:
                 by_offer[offer].append((offer_flow.settled[1], flow, offer_flow))

@@ -219,11 +219,8 @@ async def offer_states(
         )
         if token is not None:
             balance = await token_balance(session, destination.id, token, offer.maker)
-            balance += (
-                0
-                if flow is None
-                else await _escrowed_amount(session, flow, destination.id, token, offer.maker)
-            )
+            if flow is not None:
+                balance += await _escrowed_amount(session, flow, destination.id, token, offer.maker)
             due = obligations.get((Place(destination.id, offer.asset), offer.maker), 0)
             stopped = await _stopped(state, session, offer)
             deliveries = deliveries_by_offer.get(offer, ())

@@ -199,15 +199,8 @@ def output_for(edge: Edge, amount: int) -> int:
         Decimal(reserve_in * PPM), Decimal(reserve_in * PPM + input_after_fee)
     )
     remaining_share = _HIGH_PRECISION.power(ratio, power)
-    return max(
-        int(
-            _HIGH_PRECISION.multiply(
-                Decimal(reserve_out), _HIGH_PRECISION.subtract(Decimal(1), remaining_share)
-            )
-        )
-        - 1,
-        0,
-    )
+    bought_share = _HIGH_PRECISION.subtract(Decimal(1), remaining_share)
+    return max(int(_HIGH_PRECISION.multiply(Decimal(reserve_out), bought_share)) - 1, 0)
 
 
 def solver_model_of(

@@ -74,9 +74,8 @@ def cvar(exposure: Mapping[bytes, int], cases: Sequence[Scenario], alpha_ppm: in
     if tail_ppt <= 0:
         return max((loss(exposure, case) for case in cases), default=0)
     total = 0
-    for lost, probability in sorted((loss(exposure, case), case.probability_ppt) for case in cases)[
-        ::-1
-    ]:
+    losses = ((loss(exposure, case), case.probability_ppt) for case in cases)
+    for lost, probability in sorted(losses, reverse=True):
         part = min(probability, remaining_ppt)
         total += lost * part
         remaining_ppt -= part

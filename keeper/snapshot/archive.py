@@ -90,14 +90,7 @@ class Archive:
         with self._store.cached() as rows, self._chunks.change(rows) as store:
             added = rows.execute(
                 "INSERT OR IGNORE INTO snapshots VALUES (?, ?, ?, ?, ?, NULL, ?, NULL)",
-                (
-                    header.view,
-                    digest,
-                    HEADER_CODEC.encode(header),
-                    DECISIONS_CODEC.encode(snapshot.decisions),
-                    snapshot.root,
-                    now_ms,
-                ),
+                (*_block_row(digest, snapshot), now_ms),
             )
             row = header.view, digest, store(snapshot.state.chunks())
             rows.execute("INSERT OR REPLACE INTO states VALUES (?, ?, ?)", row)
@@ -136,13 +129,7 @@ class Archive:
             if rows.execute("INSERT OR IGNORE INTO states VALUES (?, ?, ?)", row).rowcount:
                 rows.execute(
                     "INSERT INTO pending_blocks VALUES (?, ?, ?, ?, ?)",
-                    (
-                        header.view,
-                        digest,
-                        HEADER_CODEC.encode(header),
-                        DECISIONS_CODEC.encode(snapshot.decisions),
-                        snapshot.root,
-                    ),
+                    _block_row(digest, snapshot),
                 )
 
     def delete_state(self, digest: bytes) -> None:
@@ -288,6 +275,11 @@ class Archive:
             if self._newest is None or self._newest[0] != (digest, chunk):
                 self._newest = (digest, chunk), decode_state(read_chunks(rows, chunk))
             return view, self._newest[1]
+
+
+def _block_row(digest: bytes, snapshot: Snapshot) -> tuple[int, bytes, bytes, bytes, bytes]:
+    header, decisions = snapshot.header, DECISIONS_CODEC.encode(snapshot.decisions)
+    return header.view, digest, HEADER_CODEC.encode(header), decisions, snapshot.root
 
 
 def _archived_view(row: tuple[Any, ...]) -> ArchivedView:

@@ -145,9 +145,8 @@ def _fault(file: AccountStatement, group_key: int) -> str | None:
     if len(set(file.keys)) < MIN_OWNERS:
         return f"fewer than {MIN_OWNERS} owners are candidates, so the signer could be identified"
     leaves = {candidate.place: candidate.row.leaf(sealed.epoch) for candidate in ring_members}
-    if len(leaves) != len(ring_members) or len(
-        {candidate.row.account for candidate in ring_members}
-    ) != len(ring_members):
+    accounts = {candidate.row.account for candidate in ring_members}
+    if not len(leaves) == len(accounts) == len(ring_members):
         return "a candidate is listed twice"
     if multiproof_root(file.accounts, leaves, file.nodes) != watch_root(sealed):
         return "a candidate's margin is not what the committee sealed"
@@ -264,7 +263,4 @@ def _from_base64(text: str, size: int) -> list[bytes]:
     raw = base64.b64decode(text, validate=True)
     if len(raw) % size:
         raise ValueError("the data is truncated")
-    return [
-        raw[candidate_index : candidate_index + size]
-        for candidate_index in range(0, len(raw), size)
-    ]
+    return [raw[at : at + size] for at in range(0, len(raw), size)]

@@ -89,15 +89,9 @@ class SolvencyStatement:
 
         EIP-712 puts the hash of `bytes` into it, so a reader can build it without the secret.
         """
+        numbers = ("uint64", "uint256", "uint256")
         inner = abi_hash(
-            (
-                "bytes32",
-                "bytes32",
-                "uint64",
-                "uint256",
-                "uint256",
-                *["bytes32"] * (len(self.texts) + 1),
-            ),
+            ("bytes32", "bytes32", *numbers, *["bytes32"] * (len(self.texts) + 1)),
             (
                 type_hash(self.struct),
                 self.network,

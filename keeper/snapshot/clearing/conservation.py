@@ -103,7 +103,7 @@ def clearing_sums(
     # Book the transfers executed by the cut. Without the chains' times (`{}`), none expires.
     ledger = sources.losses.advance(tables, {})
     vault_totals: dict[tuple[ChainId, bytes], int] = {}
-    queued: dict[bytes, int] = {}
+    queued = Counter[bytes]()
     realised: dict[ChainId, int] = {}
     settled: dict[ChainId, int] = {}
     for spec in network.chains:
@@ -120,9 +120,7 @@ def clearing_sums(
                 waiting = vault.queued_leaves(records, vault_spec.vault)
                 for _, token, amount in waiting.values():
                     if token in asset_by_token:
-                        queued[asset_by_token[token]] = (
-                            queued.get(asset_by_token[token], 0) + amount
-                        )
+                        queued[asset_by_token[token]] += amount
     for (chain, _, _), amount in ledger.settled.items():
         settled[chain] = settled.get(chain, 0) + amount
     assets, unsettled = (legs or LegSums()).update(network, sources)
@@ -131,7 +129,7 @@ def clearing_sums(
         for (chain, _, _), amount in ledger.in_transit().items()
         if chain in tables and unsettled_market(network.chain(chain), tables[chain], ledger)
     )
-    return ClearingSums(vault_totals, assets, queued, realised, settled, unsettled)
+    return ClearingSums(vault_totals, assets, dict(queued), realised, settled, unsettled)
 
 
 def imbalances(
