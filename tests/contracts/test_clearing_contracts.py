@@ -3,7 +3,8 @@
 Vyper contracts in memory ─ logs ─▶ Table ─▶ derive ─▶ decisions ─▶ calls.py ─▶ contracts
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from copy import copy
 from dataclasses import dataclass, field, replace
 
 import pytest
@@ -130,15 +131,7 @@ class Net:
         parameters = Parameters.devnet([self.chain])
         digest, config = keccak(b"digest"), keccak(b"config")
         self.setting = EpochSetting(
-            self.network,
-            parameters,
-            digest,
-            1,
-            config,
-            MEMBERS,
-            1,
-            3,
-            rules,
+            self.network, parameters, digest, 1, config, MEMBERS, 1, 3, rules
         )
         self.snapshot: Snapshot = genesis(self.setting)
         admin = env.actor("admin")  # a pool gets no credit without a member's bond
@@ -257,35 +250,32 @@ def opened() -> Net:
     return net
 
 
-def copy(net: Net) -> Net:
-    """Return the same state of the rules; the chain itself is rolled back by the caller."""
-    other = object.__new__(Net)
-    other.__dict__.update(net.__dict__)
-    return other
-
-
-def test_release_and_transfer_on_real_contracts(opened: Net) -> None:
+@pytest.fixture
+def net(opened: Net) -> Iterator[Net]:
     with opened.env.anchor():
-        net = copy(opened)
-        alice = account_id(net.env.actor("alice"))
-        net.eth = 2_100
-        set_price(net.env, "ETH", 2_100)
-        close(net.env, "alice", 4 * E8, call=net.call)
-        before = net.balance(alice)
-        net.settle()
-        profit = net.balance(alice) - before
-        assert 390 * USD < profit < 400 * USD  # 400 less the venue's fees
-        for _ in range(CREDIT_LIFE_S):
-            net.env.mine()
-        token = net.env.at["DevToken"]
-        to = net.env.actor("alice")
-        net.call("Vault", "request_withdraw", 0, token, before + profit, to, sender="alice")
-        spec = net.network.chain(net.chain)
-        assert [r.amount for r in withdraw_requests(spec, net.table)] == [before + profit]
-        net.view()
-        net.bring(net.only("Release"))
-        assert net.balance(alice) == 0
-        assert list(withdraw_requests(spec, net.table)) == []
+        yield copy(opened)
+
+
+def test_release_and_transfer_on_real_contracts(net: Net) -> None:
+    alice = account_id(net.env.actor("alice"))
+    net.eth = 2_100
+    set_price(net.env, "ETH", 2_100)
+    close(net.env, "alice", 4 * E8, call=net.call)
+    before = net.balance(alice)
+    net.settle()
+    profit = net.balance(alice) - before
+    assert 390 * USD < profit < 400 * USD  # 400 less the venue's fees
+    for _ in range(CREDIT_LIFE_S):
+        net.env.mine()
+    token = net.env.at["DevToken"]
+    to = net.env.actor("alice")
+    net.call("Vault", "request_withdraw", 0, token, before + profit, to, sender="alice")
+    spec = net.network.chain(net.chain)
+    assert [r.amount for r in withdraw_requests(spec, net.table)] == [before + profit]
+    net.view()
+    net.bring(net.only("Release"))
+    assert net.balance(alice) == 0
+    assert list(withdraw_requests(spec, net.table)) == []
 
 
 def auction(net: Net, keepers: list[bytes]) -> Decision:
@@ -323,162 +313,146 @@ def make_liquidatable(net: Net, price: int = 1_820) -> list[bytes]:
     return keepers
 
 
-def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
-    with opened.env.anchor():
-        net = copy(opened)
-        keepers = make_liquidatable(net)
-        award = auction(net, keepers)
-        net.env.mine(net.setting.parameters.competition.start_blocks + 1)
-        sealed = keep_root(net.env, net.env.seal(award.leaf))
-        receiver, size = account_id(keepers[0]), net.competition.awards[0].task.size
-        call = execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver)
-        with pytest.raises(Reverted):
-            net.send(call, "keeper 1")
-        net.send(call, "keeper 0")
-        net.settle()
-        assert net.competition.awards == ()
-        assert net.balance(receiver) > 0
-        assert net.snapshot.margins[account_id(net.env.actor("alice"))].healthy
+def test_winner_executes_by_certificate_and_is_paid(net: Net) -> None:
+    keepers = make_liquidatable(net)
+    award = auction(net, keepers)
+    net.env.mine(net.setting.parameters.competition.start_blocks + 1)
+    sealed = keep_root(net.env, net.env.seal(award.leaf))
+    receiver, size = account_id(keepers[0]), net.competition.awards[0].task.size
+    call = execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver)
+    with pytest.raises(Reverted):
+        net.send(call, "keeper 1")
+    net.send(call, "keeper 0")
+    net.settle()
+    assert net.competition.awards == ()
+    assert net.balance(receiver) > 0
+    assert net.snapshot.margins[account_id(net.env.actor("alice"))].healthy
 
 
 @pytest.mark.parametrize("venues_own", [False, True], ids=["as computed", "as in 0.1.0"])
 def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
-    opened: Net, venues_own: bool
+    net: Net, venues_own: bool
 ) -> None:
     """The account then ends at the target health. With the venue's fixed bonus, it ends below."""
-    with opened.env.anchor():
-        net = copy(opened)
-        keepers = make_liquidatable(net, 1_863)
-        award = auction(net, keepers)
-        net.env.mine(net.setting.parameters.competition.start_blocks + 1)
-        rules, alice = net.setting.parameters.liquidation, account_id(net.env.actor("alice"))
-        margin, task = net.snapshot.margins[alice], net.competition.awards[0].task
-        computed = bonus_ppm(margin.equity, margin.requirement, rules)
-        assert award.fields[13] == computed < rules.bonus_max_ppm
-        if venues_own:
-            fields = (*award.fields[:13], 10**6, *award.fields[14:])
-            leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*net.env.place("Awards"), *fields)
-            award = replace(award, fields=fields, leaf=leaf)
-        before = net.env.call("Perps", "realised", account_id(keepers[0])).value
-        sealed = keep_root(net.env, net.env.seal(award.leaf))
-        receiver = account_id(keepers[0])
-        proof = sealed.proof(award.leaf)
-        net.send(execute(award, sealed.seal, proof, task.size, receiver), "keeper 0")
-        bonus = net.env.call("Perps", "realised", receiver).value - before + award.fields[5]
-        assert abs(bonus - task.value * (25_000 if venues_own else computed) // 10**6) <= 1
-        after = net.view().margins[alice].health_ppm
-        assert (after + 100 >= rules.target_health_ppm) is not venues_own
+    keepers = make_liquidatable(net, 1_863)
+    award = auction(net, keepers)
+    net.env.mine(net.setting.parameters.competition.start_blocks + 1)
+    rules, alice = net.setting.parameters.liquidation, account_id(net.env.actor("alice"))
+    margin, task = net.snapshot.margins[alice], net.competition.awards[0].task
+    computed = bonus_ppm(margin.equity, margin.requirement, rules)
+    assert award.fields[13] == computed < rules.bonus_max_ppm
+    if venues_own:
+        fields = (*award.fields[:13], 10**6, *award.fields[14:])
+        leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*net.env.place("Awards"), *fields)
+        award = replace(award, fields=fields, leaf=leaf)
+    before = net.env.call("Perps", "realised", account_id(keepers[0])).value
+    sealed = keep_root(net.env, net.env.seal(award.leaf))
+    receiver = account_id(keepers[0])
+    proof = sealed.proof(award.leaf)
+    net.send(execute(award, sealed.seal, proof, task.size, receiver), "keeper 0")
+    bonus = net.env.call("Perps", "realised", receiver).value - before + award.fields[5]
+    assert abs(bonus - task.value * (25_000 if venues_own else computed) // 10**6) <= 1
+    after = net.view().margins[alice].health_ppm
+    assert (after + 100 >= rules.target_health_ppm) is not venues_own
 
 
-def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> None:
-    with opened.env.anchor():
-        net = copy(opened)
-        keepers = make_liquidatable(net)
-        award = auction(net, keepers)
-        rules = net.setting.parameters.competition
-        net.env.mine(rules.start_blocks + rules.exclusive_blocks + 1)
-        sealed = keep_root(net.env, net.env.seal(award.leaf))
-        receiver, size = account_id(keepers[1]), net.competition.awards[0].task.size
-        net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver), "keeper 1")
-        net.view()
-        assert [(m.keeper, m.count) for m in net.competition.missed] == [(keepers[0], 1)]
-        net.bring(net.only("Penalty"))
-        stakes = bonds(net.network.chain(net.chain), net.table)
-        assert stakes[keepers[0]].amount == 100 * ETHER - award.fields[12]
+def test_execution_by_a_later_rank_penalises_the_absent_winner(net: Net) -> None:
+    keepers = make_liquidatable(net)
+    award = auction(net, keepers)
+    rules = net.setting.parameters.competition
+    net.env.mine(rules.start_blocks + rules.exclusive_blocks + 1)
+    sealed = keep_root(net.env, net.env.seal(award.leaf))
+    receiver, size = account_id(keepers[1]), net.competition.awards[0].task.size
+    net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver), "keeper 1")
+    net.view()
+    assert [(m.keeper, m.count) for m in net.competition.missed] == [(keepers[0], 1)]
+    net.bring(net.only("Penalty"))
+    stakes = bonds(net.network.chain(net.chain), net.table)
+    assert stakes[keepers[0]].amount == 100 * ETHER - award.fields[12]
 
 
-def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -> None:
-    with opened.env.anchor():
-        net = copy(opened)
-        keepers = make_liquidatable(net)
-        award = auction(net, keepers)
-        fund(net, account_id(net.env.actor("alice")), 2_000 * USD)
-        net.view()
-        net.bring(net.only("Attestation"))
-        net.env.mine(net.setting.parameters.competition.start_blocks)
-        sealed = keep_root(net.env, net.env.seal(award.leaf))
-        call = execute(award, sealed.seal, sealed.proof(award.leaf), 4 * E8, b"\1" * 32)
-        with pytest.raises(Reverted, match="task is done"):
-            net.send(call, "keeper 0")
-        net.view()
-        assert net.competition.awards == ()
+def test_the_task_of_a_recovered_account_is_voided_by_attestation(net: Net) -> None:
+    keepers = make_liquidatable(net)
+    award = auction(net, keepers)
+    fund(net, account_id(net.env.actor("alice")), 2_000 * USD)
+    net.view()
+    net.bring(net.only("Attestation"))
+    net.env.mine(net.setting.parameters.competition.start_blocks)
+    sealed = keep_root(net.env, net.env.seal(award.leaf))
+    call = execute(award, sealed.seal, sealed.proof(award.leaf), 4 * E8, b"\1" * 32)
+    with pytest.raises(Reverted, match="task is done"):
+        net.send(call, "keeper 0")
+    net.view()
+    assert net.competition.awards == ()
 
 
-def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
-    with opened.env.anchor():
-        net = copy(opened)
-        keepers = make_liquidatable(net)
-        vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
-        net.commitments = (SeenCommitment(vector.view, keepers[0], vector.commitment),)
-        net.pass_views(COMMIT_VIEWS)
-        net.commitments = ()
-        net.pass_views(REVEAL_VIEWS)
-        penalty = net.only("Penalty")
-        net.bring(penalty)
-        amount = penalty.fields[2]
-        assert isinstance(amount, int)
-        stakes = bonds(net.network.chain(net.chain), net.table)
-        assert stakes[keepers[0]].amount == 100 * ETHER - amount
-        assert net.view().state.outstanding == tuple(
-            d for d in net.snapshot.state.outstanding if d.kind != "Penalty"
-        )
+def test_an_unrevealed_commitment_is_penalised_on_the_hub(net: Net) -> None:
+    keepers = make_liquidatable(net)
+    vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
+    net.commitments = (SeenCommitment(vector.view, keepers[0], vector.commitment),)
+    net.pass_views(COMMIT_VIEWS)
+    net.commitments = ()
+    net.pass_views(REVEAL_VIEWS)
+    penalty = net.only("Penalty")
+    net.bring(penalty)
+    amount = penalty.fields[2]
+    assert isinstance(amount, int)
+    stakes = bonds(net.network.chain(net.chain), net.table)
+    assert stakes[keepers[0]].amount == 100 * ETHER - amount
+    assert net.view().state.outstanding == tuple(
+        d for d in net.snapshot.state.outstanding if d.kind != "Penalty"
+    )
 
 
-def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
-    with opened.env.anchor():
-        net = copy(opened)
-        net.call("Perps", "request_credit", 0, 100 * USD, sender="bob")
-        fund(net, account_id(net.env.actor("bob")), 1_000 * USD)
-        net.view()
-        credit = net.only("Credit")
-        forged = replace(credit, fields=(credit.fields[0], 900 * USD, *credit.fields[2:]))
-        with pytest.raises(Reverted, match="invalid Merkle proof"):
-            net.bring(forged)
-        net.bring(credit)
+def test_a_decision_with_one_changed_field_is_refused(net: Net) -> None:
+    net.call("Perps", "request_credit", 0, 100 * USD, sender="bob")
+    fund(net, account_id(net.env.actor("bob")), 1_000 * USD)
+    net.view()
+    credit = net.only("Credit")
+    forged = replace(credit, fields=(credit.fields[0], 900 * USD, *credit.fields[2:]))
+    with pytest.raises(Reverted, match="invalid Merkle proof"):
+        net.bring(forged)
+    net.bring(credit)
 
 
-def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
+def test_a_large_transfer_without_consensus_is_stopped(net: Net) -> None:
     # A stolen group key can seal anything, but the transfer is not in the members' state.
-    with opened.env.anchor():
-        net = copy(opened)
-        env, token = net.env, net.env.at["DevToken"]
-        rich, thief = account_id(env.actor("rich")), account_id(env.actor("thief"))
-        fund(net, rich, 150_000 * USD)
-        net.view()
-        move = {
-            "source": rich,
-            "to": thief,
-            "token": token,
-            "amount": 120_000 * USD,
-            "nonce": 10**6,
-            "expiry": env.now + 99,
-        }
-        leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
-        net.call("Vault", "transfer", *env.proven(leaf), *move.values())
-        assert net.balance(rich) == 30_000 * USD
-        net.view()
-        stop = net.only("Stop")
-        assert [d for d in net.view().decisions if d.kind == "Stop"] == []  # already pending
-        net.bring(stop)
-        assert (net.balance(rich), net.balance(thief)) == (150_000 * USD, 0)
-        net.view()
-        assert [d for d in net.snapshot.state.outstanding if d.kind == "Stop"] == []
+    env, token = net.env, net.env.at["DevToken"]
+    rich, thief = account_id(env.actor("rich")), account_id(env.actor("thief"))
+    fund(net, rich, 150_000 * USD)
+    net.view()
+    move = {
+        "source": rich,
+        "to": thief,
+        "token": token,
+        "amount": 120_000 * USD,
+        "nonce": 10**6,
+        "expiry": env.now + 99,
+    }
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
+    net.call("Vault", "transfer", *env.proven(leaf), *move.values())
+    assert net.balance(rich) == 30_000 * USD
+    net.view()
+    stop = net.only("Stop")
+    assert [d for d in net.view().decisions if d.kind == "Stop"] == []  # already pending
+    net.bring(stop)
+    assert (net.balance(rich), net.balance(thief)) == (150_000 * USD, 0)
+    net.view()
+    assert [d for d in net.snapshot.state.outstanding if d.kind == "Stop"] == []
 
 
-def test_an_agreed_large_release_is_delayed_but_not_stopped(opened: Net) -> None:
-    with opened.env.anchor():
-        net = copy(opened)
-        env, token = net.env, net.env.at["DevToken"]
-        fund(net, account_id(env.actor("rich")), 150_000 * USD)
-        to = env.actor("payee")
-        net.call("Vault", "request_withdraw", 0, token, 120_000 * USD, to, sender="rich")
-        net.view()
-        release = net.only("Release")
-        net.bring(release)
-        for _ in range(3):
-            assert not [d for d in net.view().decisions if d.kind == "Stop"]
-        for _ in range(2):
-            env.mine(25)
-            net.call("Vault", "finish", release.leaf)
-        assert env.call("DevToken", "balanceOf", to).value == 120_000 * USD
+def test_an_agreed_large_release_is_delayed_but_not_stopped(net: Net) -> None:
+    env, token = net.env, net.env.at["DevToken"]
+    fund(net, account_id(env.actor("rich")), 150_000 * USD)
+    to = env.actor("payee")
+    net.call("Vault", "request_withdraw", 0, token, 120_000 * USD, to, sender="rich")
+    net.view()
+    release = net.only("Release")
+    net.bring(release)
+    for _ in range(3):
         assert not [d for d in net.view().decisions if d.kind == "Stop"]
+    for _ in range(2):
+        env.mine(25)
+        net.call("Vault", "finish", release.leaf)
+    assert env.call("DevToken", "balanceOf", to).value == 120_000 * USD
+    assert not [d for d in net.view().decisions if d.kind == "Stop"]

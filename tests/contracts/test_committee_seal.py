@@ -57,16 +57,12 @@ class CommitteeFixture:
         self.group, self.shares = deal(3, 4)
         self.next, self.next_shares = deal(5, 7, seed="next")
 
+    def call(self, *arguments: Any, **options: Any) -> Any:
+        return self.env.call("Committee", *arguments, **options)
+
     def genesis(self, sender: str = "deployer") -> None:
-        self.env.call(
-            "Committee",
-            "genesis",
-            1,
-            int.from_bytes(self.group.x_only, "big"),
-            CONFIG,
-            members(4),
-            sender=sender,
-        )
+        key = int.from_bytes(self.group.x_only, "big")
+        self.call("genesis", 1, key, CONFIG, members(4), sender=sender)
 
     def seal(
         self, epoch: int = 1, view: int = 5, root: bytes = ROOT, network: bytes = NETWORK
@@ -75,7 +71,7 @@ class CommitteeFixture:
         return (epoch, view, root, *frost_sign(self.group, self.shares, digest).evm())
 
     def accepts(self, seal: tuple[Any, ...]) -> bool:
-        return bool(self.env.call("Committee", "verify_seal", *seal).value)
+        return bool(self.call("verify_seal", *seal).value)
 
     def change(self, **other: Any) -> tuple[Any, ...]:
         fields = {
@@ -106,12 +102,17 @@ class CommitteeFixture:
 
     def propose(self, change: tuple[Any, ...], view: int = 5, **place: Any) -> Any:
         arguments = self.under_votes(self.change_leaf(change, **place), view)
-        return self.env.call("Committee", "propose_change_by_votes", *arguments, change)
+        return self.call("propose_change_by_votes", *arguments, change)
+
+    def rotate(self, **other: Any) -> None:
+        self.propose(self.change(**other))
+        self.env.mine(TIMELOCK)
+        self.call("activate", members(7))
 
     def revoke(self, revoked: int = 1, **other: Any) -> Any:
         place = (NETWORK, other.get("epoch", 1), self.env.chain, self.env.at["Committee"])
         arguments = self.under_votes(leaves.REVOCATION_LEAF.leaf(*place, revoked), **other)
-        return self.env.call("Committee", "revoke", *arguments, revoked)
+        return self.call("revoke", *arguments, revoked)
 
 
 @pytest.fixture(scope="module")
@@ -139,11 +140,9 @@ def test_every_bip340_vector(committee: CommitteeFixture) -> None:
         ry = root if root % 2 == 0 else P - root
         px, expected = int(row["public key"], 16), row["verification result"] == "TRUE"
         if len(message) == 32:
-            actual = committee.env.call("Committee", "verify_bip340", px, message, rx, ry, s).value
+            actual = committee.call("verify_bip340", px, message, rx, ry, s).value
             assert actual == expected, row
-        actual = committee.env.call(
-            "Committee", "verify_bip340_bytes", px, message, rx, ry, s
-        ).value
+        actual = committee.call("verify_bip340_bytes", px, message, rx, ry, s).value
         assert actual == expected, row
 
 
@@ -154,7 +153,7 @@ def test_the_published_taproot_frost_signature(committee: CommitteeFixture) -> N
     px = int(vector["inputs"]["verifying_key_key"].removeprefix("02"), 16)
     message = bytes.fromhex(vector["inputs"]["message"])
     rx, ry, s = Signature.decode(TAPROOT_SUITE, raw).evm()
-    assert committee.env.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
+    assert committee.call("verify_bip340_bytes", px, message, rx, ry, s).value
 
 
 def test_a_frost_seal_is_accepted(committee: CommitteeFixture) -> None:
@@ -169,7 +168,7 @@ def test_keys_and_nonces_of_both_parities(committee: CommitteeFixture, seed: int
     rx, ry, s = frost_sign(group, shares, digest, seed).evm()
     px = int.from_bytes(group.x_only, "big")
     assert ry % 2 == 0
-    assert committee.env.call("Committee", "verify_bip340", px, digest, rx, ry, s).value
+    assert committee.call("verify_bip340", px, digest, rx, ry, s).value
 
 
 def test_an_altered_seal_is_rejected(committee: CommitteeFixture) -> None:
@@ -199,21 +198,21 @@ def test_an_altered_seal_is_rejected(committee: CommitteeFixture) -> None:
 
 def test_a_seal_is_taken_once_by_each_caller(committee: CommitteeFixture) -> None:
     seal = committee.seal()
-    committee.env.call("Committee", "take", seal, sender="first")
+    committee.call("take", seal, sender="first")
     with committee.env.reverts("committee: seal already used"):
-        committee.env.call("Committee", "take", seal, sender="first")
+        committee.call("take", seal, sender="first")
     with committee.env.reverts("committee: seal already used"):
-        committee.env.call("Committee", "take", committee.seal(root=keccak(b"x")), sender="first")
-    committee.env.call("Committee", "take", seal, sender="second")
-    committee.env.call("Committee", "take", committee.seal(view=6), sender="first")
+        committee.call("take", committee.seal(root=keccak(b"x")), sender="first")
+    committee.call("take", seal, sender="second")
+    committee.call("take", committee.seal(view=6), sender="first")
     with committee.env.reverts("committee: bad seal"):
-        committee.env.call("Committee", "take", (*seal[:5], seal[5] ^ 1), sender="third")
+        committee.call("take", (*seal[:5], seal[5] ^ 1), sender="third")
 
 
 def test_keys_out_of_range_verify_nothing(committee: CommitteeFixture) -> None:
     _, _, _, rx, ry, s = committee.seal()
     for px in (0, N, N + 1, P, 2**256 - 1, 5):
-        assert not committee.env.call("Committee", "verify_bip340", px, ROOT, rx, ry, s).value
+        assert not committee.call("verify_bip340", px, ROOT, rx, ry, s).value
 
 
 def test_genesis_happens_once_and_by_the_deployer() -> None:
@@ -223,14 +222,14 @@ def test_genesis_happens_once_and_by_the_deployer() -> None:
     committee.genesis()
     with committee.env.reverts("committee: not the deployer"):
         committee.genesis()
-    assert committee.env.call("Committee", "current").value == 1
-    assert committee.env.call("Committee", "network").value == NETWORK
-    actual = committee.env.call("Committee", "members", 1).value
+    assert committee.call("current").value == 1
+    assert committee.call("network").value == NETWORK
+    actual = committee.call("members", 1).value
     assert [bytes.fromhex(address[2:]) for address in actual] == members(4)
-    assert committee.env.call("Committee", "quorum", 1).value == 3
-    assert committee.env.call("Committee", "is_member", 1, members(4)[2]).value
-    assert not committee.env.call("Committee", "is_member", 1, members(5)[4]).value
-    assert not committee.env.call("Committee", "is_member", 2, members(4)[2]).value
+    assert committee.call("quorum", 1).value == 3
+    assert committee.call("is_member", 1, members(4)[2]).value
+    assert not committee.call("is_member", 1, members(5)[4]).value
+    assert not committee.call("is_member", 2, members(4)[2]).value
 
 
 @pytest.mark.parametrize(
@@ -255,9 +254,7 @@ def test_a_bad_genesis_is_refused(changes: dict[str, Any], reason: str) -> None:
         "members": members(4),
     }
     with committee.env.reverts(reason):
-        committee.env.call(
-            "Committee", "genesis", *{**fields, **changes}.values(), sender="deployer"
-        )
+        committee.call("genesis", *{**fields, **changes}.values(), sender="deployer")
 
 
 # ---- rotation
@@ -272,39 +269,35 @@ def test_the_old_committee_names_the_next_after_a_timelock(committee: CommitteeF
     assert used["leaf"] == committee.change_leaf(change)
     committee.env.mine(TIMELOCK - 1)
     with committee.env.reverts("committee: timelocked"):
-        committee.env.call("Committee", "activate", members(7))
+        committee.call("activate", members(7))
     committee.env.mine(1)
     with committee.env.reverts("committee: members hash mismatch"):
-        committee.env.call("Committee", "activate", members(4))
-    committee.env.call("Committee", "activate", members(7))
-    assert committee.env.call("Committee", "current").value == 2
-    assert committee.env.call("Committee", "quorum", 2).value == 5
+        committee.call("activate", members(4))
+    committee.call("activate", members(7))
+    assert committee.call("current").value == 2
+    assert committee.call("quorum", 2).value == 5
     # Both keys are valid until the old one expires.
     old = committee.seal(view=9)
     digest = seal_digest(NETWORK, 2, 9, ROOT)
     new = (2, 9, ROOT, *frost_sign(committee.next, committee.next_shares, digest).evm())
     assert committee.accepts(old)
     assert committee.accepts(new)
-    assert committee.env.call("Committee", "expiry", 1).value == 1_050
+    assert committee.call("expiry", 1).value == 1_050
     committee.env.mine(1_050 - committee.env.now)
     assert not committee.accepts(old)
-    assert not committee.env.call("Committee", "is_active", 1).value
+    assert not committee.call("is_active", 1).value
     assert committee.accepts(new)
     with committee.env.reverts("committee: nothing pending"):
-        committee.env.call("Committee", "activate", members(7))
+        committee.call("activate", members(7))
 
 
 def test_an_old_key_cannot_outlive_four_grace_periods(committee: CommitteeFixture) -> None:
-    committee.propose(committee.change(old_expiry=2**64 - 1))
-    committee.env.mine(TIMELOCK)
-    committee.env.call("Committee", "activate", members(7))
-    assert committee.env.call("Committee", "expiry", 1).value == committee.env.now + 4 * GRACE
+    committee.rotate(old_expiry=2**64 - 1)
+    assert committee.call("expiry", 1).value == committee.env.now + 4 * GRACE
 
 
 def test_an_old_committee_cannot_change_the_next(committee: CommitteeFixture) -> None:
-    committee.propose(committee.change())
-    committee.env.mine(TIMELOCK)
-    committee.env.call("Committee", "activate", members(7))
+    committee.rotate()
     with committee.env.reverts("committee: not the current epoch"):
         committee.propose(committee.change(next_epoch=3), view=99)
 
@@ -317,7 +310,7 @@ def test_a_later_proposal_replaces_a_pending_change(committee: CommitteeFixture)
     committee.propose(committee.change(old_expiry=1_060), view=6)
     committee.env.mine(TIMELOCK - 1)
     with committee.env.reverts("committee: timelocked"):
-        committee.env.call("Committee", "activate", members(7))
+        committee.call("activate", members(7))
 
 
 def test_bad_changes_are_refused(committee: CommitteeFixture) -> None:
@@ -373,11 +366,11 @@ def test_a_stolen_group_key_cannot_change_the_committee(committee: CommitteeFixt
 
 def test_resubmitting_a_change_does_not_restart_its_timelock(committee: CommitteeFixture) -> None:
     committee.propose(committee.change())
-    ready = committee.env.call("Committee", "ready_at").value
+    ready = committee.call("ready_at").value
     committee.env.mine(TIMELOCK - 1)
     with committee.env.reverts("committee: proposed already"):
         committee.propose(committee.change(), view=6)
-    assert committee.env.call("Committee", "ready_at").value == ready
+    assert committee.call("ready_at").value == ready
 
 
 # ---- a stolen key
@@ -393,10 +386,8 @@ def test_votes_revoke_a_stolen_key_immediately(committee: CommitteeFixture) -> N
     with committee.env.reverts("committee: no such key"):
         committee.revoke()
     fields, sigs = voted(ROOT)
-    assert committee.env.call("Committee", "verify_votes", *fields, sigs).value, "work goes on"
-    committee.propose(committee.change())
-    committee.env.mine(TIMELOCK)
-    committee.env.call("Committee", "activate", members(7))
+    assert committee.call("verify_votes", *fields, sigs).value, "work goes on"
+    committee.rotate()
     digest = seal_digest(NETWORK, 2, 9, ROOT)
     assert committee.accepts(
         (2, 9, ROOT, *frost_sign(committee.next, committee.next_shares, digest).evm())
@@ -411,14 +402,12 @@ def test_revocation_needs_a_quorum_of_finalize_votes(committee: CommitteeFixture
     with committee.env.reverts("committee: bad certificate"):
         committee.revoke(kind=1)
     with committee.env.reverts("committee: invalid Merkle proof"):
-        committee.env.call("Committee", "revoke", *voted(ROOT), (), 1)
+        committee.call("revoke", *voted(ROOT), (), 1)
     assert committee.accepts(seal)
 
 
 def test_an_epoch_can_revoke_the_previous_key_but_not_the_next(committee: CommitteeFixture) -> None:
-    committee.propose(committee.change())
-    committee.env.mine(TIMELOCK)
-    committee.env.call("Committee", "activate", members(7))
+    committee.rotate()
     seal = committee.seal()
     with committee.env.reverts("committee: votes of older epoch"):
         committee.revoke(2)
@@ -433,12 +422,12 @@ def test_an_epoch_can_revoke_the_previous_key_but_not_the_next(committee: Commit
 def test_a_quorum_of_votes_is_accepted(committee: CommitteeFixture) -> None:
     for signers in ([0, 1, 2], [0, 2, 3], [1, 2, 3], [0, 1, 2, 3]):
         fields, sigs = voted(ROOT, signers=signers)
-        assert committee.env.call("Committee", "verify_votes", *fields, sigs).value
+        assert committee.call("verify_votes", *fields, sigs).value
 
 
 def test_votes_that_are_not_a_valid_quorum_are_rejected(committee: CommitteeFixture) -> None:
     def accepted(fields: tuple[Any, ...], sigs: list[tuple[bytes, bytes]]) -> bool:
-        return bool(committee.env.call("Committee", "verify_votes", *fields, sigs).value)
+        return bool(committee.call("verify_votes", *fields, sigs).value)
 
     fields, sigs = voted(ROOT, signers=[0, 1, 2])
     assert accepted(fields, sigs)
@@ -461,11 +450,9 @@ def test_votes_that_are_not_a_valid_quorum_are_rejected(committee: CommitteeFixt
 
 
 def test_votes_of_an_expired_committee_are_rejected(committee: CommitteeFixture) -> None:
-    committee.propose(committee.change(old_expiry=0))
-    committee.env.mine(TIMELOCK)
-    committee.env.call("Committee", "activate", members(7))
+    committee.rotate(old_expiry=0)
     fields, sigs = voted(ROOT, signers=[0, 1, 2])
-    assert not committee.env.call("Committee", "verify_votes", *fields, sigs).value
+    assert not committee.call("verify_votes", *fields, sigs).value
 
 
 def test_member_addresses_are_those_of_the_operator_keys() -> None:

@@ -18,6 +18,7 @@ from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
 from tests.contracts.test_contracts_awards import award, void_task
+from tests.contracts.test_contracts_bonds import join, lock
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -26,7 +27,6 @@ from tests.support.contracts import (
     NETWORK,
     USD,
     ContractEnv,
-    Receipt,
     account_id,
     award_fields,
     award_tuple,
@@ -55,8 +55,7 @@ def auction(env: ContractEnv) -> ContractEnv:
     trade(env, "trader", 10 * E8)
     set_price(env, "ETH", 1_800)
     for i in range(4):
-        admin = env.actor(f"admin {i}")
-        env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
+        join(env, i)
     return env
 
 
@@ -104,30 +103,22 @@ def test_replay_of_an_award_for_another_task(auction: ContractEnv) -> None:
 
 
 def test_one_bond_behind_two_awards(auction: ContractEnv) -> None:
-    def lock(task: bytes, amount: int) -> Receipt:
-        fields, sealed, leaf = award(auction, task=task, lock=amount)
-        place = (auction.chain, auction.at["Awards"])
-        return auction.call(
-            *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
-        )
-
-    lock(keccak(b"1"), 3 * ETHER // 2)
+    lock(auction, task=keccak(b"1"), lock=3 * ETHER // 2)
     with auction.reverts("bonds: locks exceed the bond"):
-        lock(keccak(b"2"), ETHER // 2 + 1)
-    lock(keccak(b"2"), ETHER // 2)
+        lock(auction, task=keccak(b"2"), lock=ETHER // 2 + 1)
+    lock(auction, task=keccak(b"2"), lock=ETHER // 2)
     assert stake(auction, "keeper 0")[:2] == (2 * ETHER, 2 * ETHER)
 
 
 def test_withdrawal_while_locked(auction: ContractEnv) -> None:
-    fields, sealed, leaf = award(auction)
-    place = (auction.chain, auction.at["Awards"])
-    auction.call("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
+    task = keccak(b"task")
+    lock(auction, task=task)
     keeper, payee = auction.actor("keeper 0"), auction.actor("payee")
     auction.call("Bonds", "leave", keeper, sender="admin 0")
     auction.mine(1, 14 * 86_400)
     with auction.reverts("bonds: locked"):
         auction.call("Bonds", "withdraw", keeper, payee, sender="admin 0")
-    auction.call("Bonds", "unlock", fields["task"])
+    auction.call("Bonds", "unlock", task)
     auction.call("Bonds", "withdraw", keeper, payee, sender="admin 0")
 
 

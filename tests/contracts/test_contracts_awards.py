@@ -6,6 +6,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
+from tests.contracts.test_contracts_bonds import join
 from tests.contracts.test_contracts_perps import realised
 from tests.support.contracts import (
     E8,
@@ -36,8 +37,7 @@ def unhealthy(env: ContractEnv) -> ContractEnv:
     trade(env, "trader", 10 * E8)
     set_price(env, "ETH", 1_800)
     for i in range(5):
-        admin = env.actor(f"admin {i}")
-        env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
+        join(env, i)
     return env
 
 

@@ -49,10 +49,6 @@ def stake(env: ContractEnv, i: int = 0) -> tuple[int, ...]:
     return tuple(env.call("Bonds", "stake", env.actor(f"keeper {i}")).value)
 
 
-def native_balance(env: ContractEnv, address: bytes) -> int:
-    return env.balance(address)
-
-
 def vote(kind: int, digest: bytes, keeper: int = 0, **changes: Any) -> tuple[Any, ...]:
     values = {"epoch": EPOCH, "config": CONFIG, "view": 7, **changes}
     signed = vote_digest(values["epoch"], values["config"], kind, values["view"], digest)
@@ -120,9 +116,9 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: ContractEnv) -> None:
     bonds.mine(1, 1)
     with bonds.reverts("bonds: not the admin"):
         bonds.call("Bonds", "withdraw", keeper, to, sender="keeper 0")
-    before = native_balance(bonds, to)
+    before = bonds.balance(to)
     bonds.call("Bonds", "withdraw", keeper, to, sender="admin 0")
-    assert native_balance(bonds, to) - before == 2 * ETHER
+    assert bonds.balance(to) - before == 2 * ETHER
     with bonds.reverts("bonds: leave first"):
         bonds.call("Bonds", "withdraw", keeper, to, sender="admin 0")
     join(bonds, 0)
@@ -142,13 +138,13 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: ContractEnv) -> None:
 def test_conflicting_votes_slash_the_bond(
     bonds: ContractEnv, a: tuple[int, bytes], b: tuple[int, bytes]
 ) -> None:
-    before = native_balance(bonds, bonds.actor("reporter"))
+    before = bonds.balance(bonds.actor("reporter"))
     receipt = conflict(bonds, vote(*a), vote(*b))
     (event,) = bonds.events(receipt, "Bonds", "Slashed")
     assert event["amount"] == 2 * ETHER
     assert stake(bonds)[:2] == (0, 0)
     assert stake(bonds)[4] == 4
-    assert native_balance(bonds, bonds.actor("reporter")) - before == ETHER // 5
+    assert bonds.balance(bonds.actor("reporter")) - before == ETHER // 5
     assert bonds.call("Bonds", "insurance").value == 2 * ETHER - ETHER // 5
     with bonds.reverts("bonds: tombstoned already"):
         conflict(bonds, vote(*a), vote(*b))
@@ -351,8 +347,7 @@ def test_a_lock_ends_with_its_task_or_its_time(bonds: ContractEnv) -> None:
     with bonds.reverts("bonds: still locked"):
         bonds.call("Bonds", "unlock", task)
     healed = bonds.attest("Awards", "Healed(bytes32 task)", task)
-    sealed = bonds.seal(healed)
-    bonds.call("Awards", "void", sealed.seal, sealed.proof(healed), task)
+    bonds.call("Awards", "void", *bonds.proven(healed), task)
     bonds.call("Bonds", "unlock", task)
     assert stake(bonds)[1] == 0
 
@@ -360,9 +355,8 @@ def test_a_lock_ends_with_its_task_or_its_time(bonds: ContractEnv) -> None:
 def test_a_lock_for_another_chain_ends_with_its_time_only(bonds: ContractEnv) -> None:
     fields = award_fields(bonds)
     leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(NETWORK, EPOCH, 31502, bonds.at["Awards"], **fields)
-    sealed = bonds.seal(leaf)
     args = (31502, bonds.at["Awards"], award_tuple(fields))
-    bonds.call("Bonds", "lock", sealed.seal, sealed.proof(leaf), *args)
+    bonds.call("Bonds", "lock", *bonds.proven(leaf), *args)
     with bonds.reverts("bonds: still locked"):
         bonds.call("Bonds", "unlock", fields["task"])
     bonds.mine(1, 7 * DAY)
@@ -389,10 +383,10 @@ def test_the_insurance_is_swept_to_its_address_only(bonds: ContractEnv) -> None:
     with bonds.reverts("bonds: nothing to sweep"):
         bonds.call("Bonds", "sweep")
     penalise(bonds, beneficiary=bytes(20))
-    before = native_balance(bonds, bonds.actor("insurance"))
+    before = bonds.balance(bonds.actor("insurance"))
     swept = bonds.call("Bonds", "sweep", sender="thief")
     assert bonds.events(swept, "Bonds", "Swept") == [{"amount": ETHER // 2}]
-    assert native_balance(bonds, bonds.actor("insurance")) - before == ETHER // 2
+    assert bonds.balance(bonds.actor("insurance")) - before == ETHER // 2
     with bonds.reverts("bonds: nothing to claim"):
         bonds.call("Bonds", "claim", bonds.actor("thief"), sender="thief")
 

@@ -14,7 +14,7 @@ from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from tests.support.contracts import EPOCH, NETWORK, ZERO, ContractEnv, Receipt, Reverted
 
 HOSTILE = Path(__file__).parent / "hostile"
-HONEST, PAUSED, BURNS, IDLE, HALF, CALLS, GREEDY, WORKS, GIVES = range(9)
+HONEST, PAUSED, BURNS, IDLE, HALF, CALLS, GREEDY, _, GIVES = range(9)
 TOKENS = ("DevToken", "OddToken")
 
 
@@ -63,6 +63,11 @@ def debt(bank: ContractEnv, token: str, actor: str = "debtor") -> int:
     return int(bank.call("Lender", "debts", bank.at[token], bank.actor(actor)).value)
 
 
+def amounts(bank: ContractEnv, token: str) -> tuple[int, int, int]:
+    """Return the debt, the debtor's balance and the lender's balance."""
+    return debt(bank, token), token_balance(bank, token), token_balance(bank, token, "Lender")
+
+
 def owed(bank: ContractEnv, token: str, actor: str = "debtor") -> int:
     return int(bank.call("Repay", "owed", bank.actor(actor), bank.at[token]).value)
 
@@ -85,17 +90,9 @@ def is_clean(bank: ContractEnv, token: str) -> bool:
 def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: ContractEnv, token: str) -> None:
     lend(bank, token, 100)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
-    assert (
-        debt(bank, token),
-        token_balance(bank, token),
-        token_balance(bank, token, "Lender"),
-    ) == (30, 0, 70)
+    assert amounts(bank, token) == (30, 0, 70)
     assert repaid_and_surplus(bank, repay(bank, token, 50)) == (30, 20)
-    assert (
-        debt(bank, token),
-        token_balance(bank, token),
-        token_balance(bank, token, "Lender"),
-    ) == (0, 20, 100)
+    assert amounts(bank, token) == (0, 20, 100)
     assert is_clean(bank, token)
 
 
@@ -113,11 +110,7 @@ def test_the_debtor_gets_the_funds_if_the_pool_rejects_them(
     lend(bank, token, 100)
     behave(bank, how)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (0, 70)
-    assert (
-        debt(bank, token),
-        token_balance(bank, token),
-        token_balance(bank, token, "Lender"),
-    ) == (100, 70, 0)
+    assert amounts(bank, token) == (100, 70, 0)
     assert is_clean(bank, token)
     behave(bank, HONEST)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
@@ -130,11 +123,7 @@ def test_the_repaid_amount_is_measured_and_not_taken_from_the_pools_answer(
     lend(bank, token, 100)
     behave(bank, HALF)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (35, 35)
-    assert (
-        debt(bank, token),
-        token_balance(bank, token),
-        token_balance(bank, token, "Lender"),
-    ) == (65, 35, 35)
+    assert amounts(bank, token) == (65, 35, 35)
     assert is_clean(bank, token)
 
 

@@ -1,6 +1,6 @@
 """The filler's selection of orders, and its fills on the real settler contracts."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
@@ -15,6 +15,7 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId, symbol
+from keeper.contracts.order import ResolvedOrder
 from keeper.contracts.port import Call
 from keeper.margin.book import Book
 from keeper.margin.marks import Marks
@@ -34,24 +35,18 @@ from policies.filling import Filling, FillingConfig
 from policies.sandbox.host import Outcome as Decided
 from tests.contracts.test_intent_settlement import (
     fill,
+    net,
     open_order,
     order_terms,
     submit_outstanding,
 )
 from tests.support.blocks import in_background
-from tests.support.contracts import ContractEnv
-from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back
+from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net
+
+__all__ = ["net"]
 
 USDC, ETH = symbol("USDC"), symbol("ETH-USD")
 USD = 10**6
-
-
-@pytest.fixture
-def net(deployed: list[ContractEnv]) -> Iterator[Net]:
-    with rolled_back(deployed):
-        net = Net(deployed)
-        net.count_units_as_dollars()
-        yield net
 
 
 def deliverables(net: Net) -> list[Deliverable]:
@@ -290,9 +285,13 @@ def fund_traders(net: Net) -> None:
             env.call("DevToken", "mint", env.actor(who), 1_000 * USD)
 
 
-async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
+def funded_order(net: Net) -> ResolvedOrder:
     fund_traders(net)
-    resolved = open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    return open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+
+
+async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
+    resolved = funded_order(net)
     bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host)
     async with in_background(filler.run):
@@ -311,8 +310,7 @@ async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
 
 
 async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:
-    fund_traders(net)
-    open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    funded_order(net)
     bank, host = FakeExecutor(net), Host(FREE)
     decide = host.policy.decide
     host.policy.decide = lambda view, state: (2 * decide(view, state)[0], b"")
@@ -323,8 +321,7 @@ async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:
 
 
 async def test_members_take_turns(net: Net) -> None:
-    fund_traders(net)
-    resolved = open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    resolved = funded_order(net)
     first = int.from_bytes(resolved.order_id[:4], "big") % 4
     bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host, (first + 1) % 4, 4)
@@ -339,8 +336,7 @@ async def test_members_take_turns(net: Net) -> None:
 
 
 async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(net: Net) -> None:
-    fund_traders(net)
-    open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    funded_order(net)
     bank = FakeExecutor(net, fail=Status.REVERTED)
     filler = make_filler(net, bank, Host(FREE))
     async with in_background(filler.run):
@@ -349,8 +345,7 @@ async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(ne
 
 
 async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> None:
-    fund_traders(net)
-    open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    funded_order(net)
     bank, host, place = FakeExecutor(net), Host(FREE), (net.envs[1].chain, USDC)
     leaving = {place: net.held(1, "bob") - 98 * USD}
     filler = make_filler(net, bank, host)

@@ -93,12 +93,19 @@ class RotationNet(Net):
         members = [hexed(member.address) for member in self.rotation.selected]
         self.send(at, "Committee", "activate", members, sender="anyone")
 
-    def hand_over(self) -> None:
-        """Go from a called committee to the last snapshot of the epoch."""
+    def call_newcomer(self) -> None:
+        self.bonds(bond(NEWCOMER))
+        self.until_called()
+
+    def propose(self) -> None:
         self.named = NextKey(self.next_committee().config, self.key)
         self.settle_down(1)
         for decision in self.changes():
             self.bring(decision)
+
+    def hand_over(self) -> None:
+        """Go from a called committee to the last snapshot of the epoch."""
+        self.propose()
         self.wait()
         for at in range(len(self.envs)):
             self.activate(at)
@@ -148,7 +155,7 @@ def test_a_member_without_a_bond_is_replaced(network):
     network.bonds(bond(first, 0))
     network.until_called()
     selected = {member.address for member in network.rotation.selected}
-    assert selected == {*others, NEWCOMER} | (set())
+    assert selected == {*others, NEWCOMER}
 
 
 def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
@@ -210,12 +217,8 @@ def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(network: RotationNet
 def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
     network: RotationNet,
 ) -> None:
-    network.bonds(bond(NEWCOMER))
-    network.until_called()
-    network.named = NextKey(network.next_committee().config, network.key)
-    network.settle_down(1)
-    for decision in network.changes():
-        network.bring(decision)
+    network.call_newcomer()
+    network.propose()
     with pytest.raises(Reverted, match="timelocked"):
         network.activate(0)
     network.wait()
@@ -236,12 +239,8 @@ def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
 def test_a_halted_chain_does_not_invalidate_seals_on_the_others(grace: int) -> None:
     """One chain halts in the middle of a change; the others go on for days with the old key."""
     network = network_of([small_env(FIRST + at, grace) for at in range(2)])
-    network.bonds(bond(NEWCOMER))
-    network.until_called()
-    network.named = NextKey(network.next_committee().config, network.key)
-    network.settle_down(1)
-    for decision in network.changes():
-        network.bring(decision)
+    network.call_newcomer()
+    network.propose()
     network.wait()
     network.activate(0)
     network.halted = frozenset({1})
@@ -259,8 +258,7 @@ def test_a_halted_chain_does_not_invalidate_seals_on_the_others(grace: int) -> N
 
 
 def test_after_the_last_snapshot_nothing_is_decided(network: RotationNet) -> None:
-    network.bonds(bond(NEWCOMER))
-    network.until_called()
+    network.call_newcomer()
     network.hand_over()
     last = network.snapshot
     network.bonds(bond(NEWCOMER, 10**21))
@@ -273,8 +271,7 @@ def test_after_the_last_snapshot_nothing_is_decided(network: RotationNet) -> Non
 
 
 def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -> None:
-    network.bonds(bond(NEWCOMER))
-    network.until_called()
+    network.call_newcomer()
     network.hand_over()
     ends = [
         last_valid_time(c, t, EPOCH)
@@ -301,8 +298,7 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
 
 
 def test_a_key_reported_by_only_f_members_is_not_accepted(network: RotationNet) -> None:
-    network.bonds(bond(NEWCOMER))
-    network.until_called()
+    network.call_newcomer()
     members, config = network.members, network.next_committee().config
     network.members, everyone = members[:1], members  # only f members report it
     network.named = NextKey(config, network.key)
@@ -318,8 +314,7 @@ def test_a_key_reported_by_only_f_members_is_not_accepted(network: RotationNet) 
 
 
 def test_a_selected_keeper_that_misses_key_generation_is_barred(network: RotationNet) -> None:
-    network.bonds(bond(NEWCOMER))
-    network.until_called()
+    network.call_newcomer()
     network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
     network.settle_down(1)
     assert network.rotation.selected

@@ -78,10 +78,8 @@ class Members:
 
     def __init__(self, folder: Path, env: CoinEnv, epoch: int = 1) -> None:
         self.folder, self.env, self.daemon = folder, env, Daemon(env)
-        self.peers, self.silent = (
-            [b"peer %d" % at for at in range(MAX_SIGNERS + epoch - 1)],
-            set[int](),
-        )
+        self.peers = [b"peer %d" % at for at in range(MAX_SIGNERS + epoch - 1)]
+        self.silent = set[int]()
         self.seats = [self.seat(number) for number in range(epoch, 0, -1)]
         self.payers = [self.begin(at) for at in range(len(self.peers))]
         self.frames = 0
@@ -117,6 +115,10 @@ class Members:
         if not {sender, to} & self.silent:
             self.payers[to].on_frame(self.peers[sender], frame[1:])
 
+    def start(self, nursery: trio.Nursery) -> None:
+        for payer in self.payers:
+            nursery.start_soon(payer.run)
+
     def final(self) -> None:
         """Finalize the next view and notify every payer."""
         self.env.view()
@@ -141,8 +143,7 @@ def members(tmp_path: Path) -> Members:
 async def test_one_payment_of_two_coins_is_signed_once(
     members: Members, autojump_clock, nursery
 ) -> None:
-    for payer in members.payers:
-        nursery.start_soon(payer.run)
+    members.start(nursery)
     await trio.sleep(0.5)  # between two polls, so the nonce offers arrive before the leader asks
     members.final()
     await trio.sleep(5)
@@ -161,8 +162,7 @@ async def test_an_unsigned_payment_is_pending_with_its_cause(members, autojump_c
         return {work.name: work.cause for work in members.payers[0].pending()}
 
     members.silent |= {1, 2, 3}
-    for payer in members.payers:
-        nursery.start_soon(payer.run)
+    members.start(nursery)
     members.final()
     await trio.sleep(60)
     assert causes()["broadcast of a payment"] == "too few members have signed it"
@@ -179,10 +179,8 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
     other = ChainId(3)
     net, home = members.env.net, members.folder / "0"
     net = replace(net, chains=(*net.chains, replace(net.chains[0], id=other)))
-    lock, (committee, shares) = (
-        BitcoinLock(Store(home / "node.db"), home / "keys"),
-        members.seats[0],
-    )
+    lock = BitcoinLock(Store(home / "node.db"), home / "keys")
+    committee, shares = members.seats[0]
     chains = {CHAIN: members.daemon, other: members.daemon}
     payer = BitcoinPayer(net, chains, lock, Mock(), [(committee, shares[0])], seeded("nonces"))
     members.env.view()
@@ -203,8 +201,7 @@ async def test_the_next_member_leads_if_the_first_is_silent(
     members: Members, autojump_clock, nursery
 ) -> None:
     members.silent = {int.from_bytes(LEAF[:4], "big") % MAX_SIGNERS}
-    for payer in members.payers:
-        nursery.start_soon(payer.run)
+    members.start(nursery)
     members.final()
     await trio.sleep(20)
     assert len(members.daemon.waiting) == 1
@@ -216,8 +213,7 @@ async def test_killed_members_sign_the_same_payment_again(members: Members, auto
     members.payers = [members.begin(at) for at in range(MAX_SIGNERS)]
     for _ in range(2):
         async with background_tasks() as nursery:
-            for payer in members.payers:
-                nursery.start_soon(payer.run)
+            members.start(nursery)
             members.final()
             await trio.sleep(40)
         assert len(members.daemon.waiting) == 1
@@ -227,8 +223,7 @@ async def test_killed_members_sign_the_same_payment_again(members: Members, auto
 async def test_a_fee_bump_replaces_the_first_transaction(
     members: Members, autojump_clock, nursery
 ) -> None:
-    for payer in members.payers:
-        nursery.start_soon(payer.run)
+    members.start(nursery)
     members.final()
     await trio.sleep(5)
     (first,) = members.daemon.waiting.values()
@@ -253,8 +248,7 @@ async def test_a_full_mempool_gets_a_dearer_parent_and_then_its_children(tmp_pat
     env.decide(LEAF, "Release", 0, COIN // 10, PAYEE)
     members.daemon.min_rate = 2 * env.rate
     async with background_tasks() as nursery:
-        for payer in members.payers:
-            nursery.start_soon(payer.run)
+        members.start(nursery)
         for _ in range(200):
             members.final()
             await trio.sleep(env.network.spacing_s)
@@ -277,8 +271,7 @@ async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
     env.block(env.pay((0, 3 * COIN), (1, COIN)))
     env.key(members.key(2))
     env.decide(LEAF, "Release", 0, COIN, PAYEE)
-    for payer in members.payers:
-        nursery.start_soon(payer.run)
+    members.start(nursery)
     members.final()
     await trio.sleep(30)
     release, sweep = sorted(members.daemon.waiting.values(), key=lambda t: -len(t.outputs))

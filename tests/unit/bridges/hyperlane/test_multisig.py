@@ -273,26 +273,34 @@ class DishonestChain:
         return [Simulation(ok=True, output=await self.call(it.to, it.data, at)) for it in calls]
 
 
-def logs_of(count: int) -> list[Log]:
-    ref = BlockRef(HOME, BlockNumber(3), b"\x03" * 32)
-    logs = []
+def tree_of(count: int) -> MessageTree:
+    tree = MessageTree()
     for nonce in range(count):
-        raw = encode(["bytes"], [message(nonce).encode()])
-        leaf = encode(["bytes32", "uint32"], [message(nonce).id, nonce])
-        logs.append(Log(ref, 2 * nonce, b"t", BOX, (DISPATCH_TOPIC,), raw))
-        logs.append(Log(ref, 2 * nonce + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf))
-    return logs
+        tree.insert(message(nonce).id)
+    return tree
+
+
+def dispatched(sent: HyperlaneMessage, index: int) -> list[Log]:
+    ref = BlockRef(HOME, BlockNumber(3), b"\x03" * 32)
+    leaf = encode(["bytes32", "uint32"], [sent.id, index])
+    return [
+        Log(ref, 2 * index, b"t", BOX, (DISPATCH_TOPIC,), encode(["bytes"], [sent.encode()])),
+        Log(ref, 2 * index + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf),
+    ]
+
+
+def logs_of(count: int) -> list[Log]:
+    return [log for nonce in range(count) for log in dispatched(message(nonce), nonce)]
+
+
+async def bring(_: BridgeCall) -> bool:
+    raise AssertionError("nothing is ready")
 
 
 async def test_no_frame_is_broadcast_if_the_leaves_do_not_match_the_hooks_root() -> None:
-    tree = MessageTree()
-    for nonce in range(3):
-        tree.insert(message(nonce).id)
+    tree = tree_of(3)
     byzantine = DishonestChain(logs_of(2), tree.root)
     broadcasts: list[bytes] = []
-
-    async def bring(_: BridgeCall) -> bool:
-        raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: byzantine, AWAY: DishonestChain([], MessageTree().root)}
     relayer = BridgeRelayer(
@@ -332,9 +340,7 @@ class Rollup(DishonestChain):
 
 
 async def test_a_recent_root_verifies_the_leaves_and_only_final_ones_are_signed() -> None:
-    tree = MessageTree()
-    for nonce in range(3):
-        tree.insert(message(nonce).id)
+    tree = tree_of(3)
     unfinal = [replace(log, block=replace(log.block, number=900)) for log in logs_of(3)[4:]]
     home = Rollup(logs_of(1) + unfinal, tree.root)
     chains: Any = {HOME: home, AWAY: DishonestChain([], MessageTree().root)}
@@ -368,17 +374,12 @@ async def test_a_restarted_validator_continues_its_tree_and_signs_the_same_frame
 
 
 async def test_the_latency_of_other_senders_messages_is_observed() -> None:
-    tree = MessageTree()
-    for nonce in range(3):
-        tree.insert(message(nonce).id)
+    tree = tree_of(3)
     home, away = (
         DishonestChain(logs_of(3), tree.root, now=100),
         DishonestChain([], MessageTree().root, now=130),
     )
     observed: list[tuple[str, Crossing, int]] = []
-
-    async def bring(_: BridgeCall) -> bool:
-        raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: home, AWAY: away}
     origins = origins_of([route()], KEYS[0])
@@ -409,15 +410,10 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
     )
     away = message(0)
     further = replace(message(1), destination=3, recipient=word(end.router))
-    ref = BlockRef(HOME, BlockNumber(3), b"\x03" * 32)
     tree, logs = MessageTree(), []
     for index, one in enumerate((away, further)):
         tree.insert(one.id)
-        leaf = encode(["bytes32", "uint32"], [one.id, index])
-        logs.append(
-            Log(ref, 2 * index, b"t", BOX, (DISPATCH_TOPIC,), encode(["bytes"], [one.encode()]))
-        )
-        logs.append(Log(ref, 2 * index + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf))
+        logs += dispatched(one, index)
 
     class Dead(DishonestChain):
         async def head(self, level: Level = Level.UNSAFE) -> Header:

@@ -31,6 +31,7 @@ from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.types import (
     NO_DIGEST,
     Certificate,
+    Committee,
     Heartbeat,
     History,
     Kind,
@@ -63,13 +64,17 @@ class ScriptedApplication(ToyApplication):
         return self.answer or super().validate(candidate)
 
 
+def opened_log(committee: Committee) -> MemoryLog:
+    log = MemoryLog()
+    log.write((OpenedLog(committee.config),))
+    return log
+
+
 class Bench:
     """A core that is not the leader of view 1, and everything it did."""
 
     def __init__(self, opened: bool = True) -> None:
-        self.log = MemoryLog()
-        if opened:
-            self.log.write((OpenedLog(COMMITTEE.config),))
+        self.log = opened_log(COMMITTEE) if opened else MemoryLog()
         self.application = ScriptedApplication(COMMITTEE.config)
         probe = Consensus(COMMITTEE, 0, SIGNERS[0], self.application, self.log, TIMING)
         self.leader = probe.leader(1)
@@ -244,8 +249,7 @@ def test_a_relayed_conflicting_vote_exposes_its_signer(bench: Bench) -> None:
 def test_in_a_larger_committee_a_vote_comes_from_its_signer() -> None:
     committee = make_committee(MAX_RELAYING_COMMITTEE + 1)
     signers = [CheapSigner(member.address) for member in committee.members]
-    log = MemoryLog()
-    log.write((OpenedLog(committee.config),))
+    log = opened_log(committee)
     core = Consensus(committee, 0, signers[0], ToyApplication(committee.config), log, TIMING)
     core.start(0.5)
     begin(core)
@@ -325,9 +329,7 @@ def test_nullify_then_notarize_is_allowed_but_never_finalize(bench: Bench) -> No
     assert votes_cast(bench.do(bench.core.tick(deadline))) == [Kind.NULLIFY]
     body = block(bench)
     assert votes_cast(bench.hear(bench.leader, body, deadline)) == [Kind.NOTARIZE]
-    effects = bench.hear(
-        bench.others[0], proof(Kind.NOTARIZE, 1, digest_of(body)), deadline
-    )  # fmt: skip
+    effects = bench.hear(bench.others[0], proof(Kind.NOTARIZE, 1, digest_of(body)), deadline)
     assert votes_cast(effects) == []
     assert bench.core.view == 2
 
@@ -402,8 +404,7 @@ def test_a_starting_member_gets_its_own_newest_vote(bench: Bench) -> None:
 
 def test_an_empty_log_votes_at_once_only_at_the_start_of_an_epoch() -> None:
     for final, waits in ((COMMITTEE.config, False), (D, True)):
-        log = MemoryLog()
-        log.write((OpenedLog(COMMITTEE.config),))
+        log = opened_log(COMMITTEE)
         core = Consensus(COMMITTEE, 0, SIGNERS[0], ToyApplication(COMMITTEE.config), log, TIMING)
         core.start(0.5)
         assert not core.may_vote, "it has heard nobody"
@@ -504,8 +505,7 @@ def test_a_backward_clock_jump_shifts_the_timers(bench: Bench) -> None:
 def test_a_leader_waits_a_bounded_time_for_an_active_members_observation(
     heard_at: float, observes_at: float | None, proposes_at: float, attached: int
 ) -> None:
-    log, timing = MemoryLog(), replace(TIMING, bound_s=100.0, active_grace_s=0.25)
-    log.write((OpenedLog(COMMITTEE.config),))
+    log, timing = opened_log(COMMITTEE), replace(TIMING, bound_s=100.0, active_grace_s=0.25)
     me = Bench().leader
     core = Consensus(COMMITTEE, me, SIGNERS[me], ToyApplication(COMMITTEE.config), log, timing)
     core.start(0.5)
@@ -550,8 +550,7 @@ def leading(size: Callable[[int], int]) -> tuple[Consensus, list[Proposal], list
     """Let a core lead view 1 of 31 members with observations of the given sizes."""
     committee = make_committee(31)
     signers = [CheapSigner(member.address) for member in committee.members]
-    application, log = LargePayloads(committee.config), MemoryLog()
-    log.write((OpenedLog(committee.config),))
+    application, log = LargePayloads(committee.config), opened_log(committee)
     me = Consensus(committee, 0, signers[0], application, log, TIMING).leader(1)
     core = Consensus(committee, me, signers[me], application, log, TIMING)
     core.start(0.5)

@@ -1,8 +1,8 @@
 """Every field of every signing message changed: the exact culprit is named, and nothing crashes."""
 
-import dataclasses
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import combinations
 from typing import Any
 
@@ -54,8 +54,8 @@ def replies(effects: tuple[signer.Effect, ...]) -> list[SigningMessage]:
 
 def with_entry(request: SignRequest, index: int, **changes: Any) -> SignRequest:
     entries = list(request.entries)
-    entries[index] = dataclasses.replace(entries[index], **changes)
-    return dataclasses.replace(request, entries=tuple(entries))
+    entries[index] = replace(entries[index], **changes)
+    return replace(request, entries=tuple(entries))
 
 
 def own_entry(request: SignRequest) -> int:
@@ -64,16 +64,18 @@ def own_entry(request: SignRequest) -> int:
 
 def swap_points(request: SignRequest, index: int) -> SignRequest:
     commitments = request.entries[index].commitments
-    swapped = dataclasses.replace(
-        commitments, hiding=commitments.binding, binding=commitments.hiding
-    )
+    swapped = replace(commitments, hiding=commitments.binding, binding=commitments.hiding)
     return with_entry(request, index, commitments=swapped)
 
 
+def of_outsider(entry: Any) -> Any:
+    return replace(entry, commitments=replace(entry.commitments, identifier=Identifier(9)))
+
+
 REQUESTS: dict[str, tuple[Callable[[SignRequest], SignRequest], Reason | None]] = {
-    "epoch": (lambda r: dataclasses.replace(r, epoch=2), Reason.OTHER_EPOCH),
-    "root": (lambda r: dataclasses.replace(r, root=b"\x0b" * 32), Reason.OTHER_ROOT),
-    "view not final": (lambda r: dataclasses.replace(r, view=3), None),
+    "epoch": (lambda r: replace(r, epoch=2), Reason.OTHER_EPOCH),
+    "root": (lambda r: replace(r, root=b"\x0b" * 32), Reason.OTHER_ROOT),
+    "view not final": (lambda r: replace(r, view=3), None),
     "own boot": (
         lambda r: with_entry(r, own_entry(r), handle=NonceHandle(9, 0)),
         Reason.SPENT_NONCE,
@@ -84,40 +86,21 @@ REQUESTS: dict[str, tuple[Callable[[SignRequest], SignRequest], Reason | None]] 
     ),
     "own points": (lambda r: swap_points(r, own_entry(r)), Reason.MALFORMED),
     "own entry missing": (
-        lambda r: dataclasses.replace(
-            r, entries=tuple(e for e in r.entries if e.commitments.identifier != 3)
-        ),
+        lambda r: replace(r, entries=tuple(e for e in r.entries if e.commitments.identifier != 3)),
         Reason.MALFORMED,
     ),
     "own entry twice": (
-        lambda r: dataclasses.replace(r, entries=(*r.entries, r.entries[own_entry(r)])),
+        lambda r: replace(r, entries=(*r.entries, r.entries[own_entry(r)])),
         Reason.MALFORMED,
     ),
-    "too few": (
-        lambda r: dataclasses.replace(r, entries=(r.entries[own_entry(r)],)),
-        Reason.MALFORMED,
-    ),
-    "unsorted": (
-        lambda r: dataclasses.replace(r, entries=r.entries[::-1]),
-        Reason.MALFORMED,
-    ),
+    "too few": (lambda r: replace(r, entries=(r.entries[own_entry(r)],)), Reason.MALFORMED),
+    "unsorted": (lambda r: replace(r, entries=r.entries[::-1]), Reason.MALFORMED),
     "duplicate identifier": (
-        lambda r: dataclasses.replace(r, entries=(r.entries[0], *r.entries)),
+        lambda r: replace(r, entries=(r.entries[0], *r.entries)),
         Reason.MALFORMED,
     ),
     "unknown identifier": (
-        lambda r: dataclasses.replace(
-            r,
-            entries=(
-                *r.entries,
-                dataclasses.replace(
-                    r.entries[0],
-                    commitments=dataclasses.replace(
-                        r.entries[0].commitments, identifier=Identifier(9)
-                    ),
-                ),
-            ),
-        ),
+        lambda r: replace(r, entries=(*r.entries, of_outsider(r.entries[0]))),
         Reason.MALFORMED,
     ),
 }
@@ -140,10 +123,10 @@ def test_a_repeated_request_gets_the_same_share_and_a_changed_one_none() -> None
     again = replies(net.signers[2].receive(1, request, NOW))
     assert first == again
     assert isinstance(first[0], Share)
-    other = dataclasses.replace(request, entries=request.entries[:-1])
+    other = replace(request, entries=request.entries[:-1])
     effects = net.signers[2].receive(1, other, NOW)
     assert effects == (signer.ShareRefused(1, Reason.DUPLICATE, "attempt 0"),)
-    spent = dataclasses.replace(request, attempt=1)
+    spent = replace(request, attempt=1)
     effects = net.signers[2].receive(1, spent, NOW)
     assert signer.ShareRefused(1, Reason.SPENT_NONCE) in effects
     assert not any(isinstance(message, Share) for message in replies(effects))
@@ -159,8 +142,8 @@ def test_a_nonce_is_reserved_for_one_coordinator() -> None:
 def test_the_attempts_of_a_coordinator_are_limited() -> None:
     net, request = net_with_a_request()
     for attempt in range(2):
-        net.signers[2].receive(1, dataclasses.replace(request, attempt=attempt), NOW)
-    effects = net.signers[2].receive(1, dataclasses.replace(request, attempt=2), NOW)
+        net.signers[2].receive(1, replace(request, attempt=attempt), NOW)
+    effects = net.signers[2].receive(1, replace(request, attempt=2), NOW)
     assert effects == (signer.ShareRefused(1, Reason.TOO_MANY_ATTEMPTS, "view 1"),)
 
 
@@ -383,7 +366,7 @@ def test_a_signature_of_another_suite_is_not_valid() -> None:
     signature_shares = {i: sign(session, shares[i], nonces[i]) for i in session.identifiers}
     signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
-    other = dataclasses.replace(group, suite=TAPROOT_SUITE)
+    other = replace(group, suite=TAPROOT_SUITE)
     assert not verify(other, b"m" * 32, signature)
     with pytest.raises(ValueError, match="BIP340"):
         signature.bip340()
@@ -434,22 +417,16 @@ def test_tampered_packages_name_their_author(name: str) -> None:
     shifted = group.sum([proof.nonce_point, group.base_multiply_public(1)])
     cases = {
         CeremonyFault.WRONG_LENGTH: [
-            dataclasses.replace(good, commitment=(*good.commitment, good.commitment[0])),
-            dataclasses.replace(good, commitment=good.commitment[:-1]),
+            replace(good, commitment=(*good.commitment, good.commitment[0])),
+            replace(good, commitment=good.commitment[:-1]),
         ],
         CeremonyFault.BAD_PROOF: [
-            dataclasses.replace(
-                good, proof_of_knowledge=dataclasses.replace(proof, z=(proof.z + 1) % group.order)
-            ),
-            dataclasses.replace(good, proof_of_knowledge=dataclasses.replace(proof, z=0)),
-            dataclasses.replace(
-                good, proof_of_knowledge=dataclasses.replace(proof, nonce_point=shifted)
-            ),
+            replace(good, proof_of_knowledge=replace(proof, z=(proof.z + 1) % group.order)),
+            replace(good, proof_of_knowledge=replace(proof, z=0)),
+            replace(good, proof_of_knowledge=replace(proof, nonce_point=shifted)),
             # a rogue key: another's constant term, with that proof replayed under this identifier
-            dataclasses.replace(packages[three], identifier=two),
-            dataclasses.replace(
-                good, commitment=(packages[three].commitment[0], *good.commitment[1:])
-            ),
+            replace(packages[three], identifier=two),
+            replace(good, commitment=(packages[three].commitment[0], *good.commitment[1:])),
         ],
         CeremonyFault.BAD_MESSAGE: [packages[three]],
     }
@@ -493,9 +470,7 @@ def test_a_coefficient_that_cancels_all_others_does_not_crash() -> None:
     group, last = TAPROOT_SUITE.group, Identifier(4)
     rest = group.negate(group.sum([packages[Identifier(i)].commitment[1] for i in (1, 2, 3)]))
     commitment = packages[last].commitment
-    packages[last] = dataclasses.replace(
-        packages[last], commitment=(commitment[0], rest, commitment[2])
-    )
+    packages[last] = replace(packages[last], commitment=(commitment[0], rest, commitment[2]))
     me = crew[Identifier(1)]
     assert isinstance(me.round2(others(packages, 1)), dict)
     received: dict[Identifier, Secret] = {}

@@ -96,7 +96,8 @@ class Payouts(Scene):
 def test_a_replaced_member_is_paid_once_for_its_views():
     usd = [3, 4, 4, 4, 1]
     net = Payouts()
-    net.pass_views(3)
+    for _ in range(3):
+        net.view()
     net.replace_first_member()
     net.hold(COMMITTEE, 16 * USD, chain=A)
     net.pay()
@@ -109,7 +110,8 @@ def test_a_replaced_member_is_paid_once_for_its_views():
 @pytest.mark.parametrize("wait", [Payouts.settle, Payouts.pay], ids=["same period", "next period"])
 def test_expired_shares_and_refunds_are_paid_again_once(wait):
     net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
-    net.pass_views(3)
+    for _ in range(3):
+        net.view()
     net.replace_first_member()
     net.hold(COMMITTEE, 16 * USD, chain=A)
     net.hold(PROTOCOL, 5 * USD, chain=A)

@@ -216,12 +216,8 @@ def hedger(
     chains = {chain: Venue(chain) for chain in (FIRST, SECOND)}
     executor, policy = Executor(chains), policy or InlinePolicy()
     untyped: Any = Hedger
-    return (
-        untyped(network, OWNER, FUNDS_ACCOUNT, policy, executor, chains, view_of, credit),
-        chains,
-        executor,
-        policy,
-    )
+    runner = untyped(network, OWNER, FUNDS_ACCOUNT, policy, executor, chains, view_of, credit)
+    return runner, chains, executor, policy
 
 
 def orders(executor: Executor) -> list[ChainId]:
