@@ -141,7 +141,7 @@ NOT_FLOODED = {
     ),
     "What is left out is a detail of a display, or a peer's history.": _names(
         f"{_RUNNERS}.filling.expired MAX_COUNTED",
-        f"{_RUNNERS}.filling.undelivered MAX_ORDERS",
+        f"{_RUNNERS}.filling.deliveries MAX_ORDERS",
         "keeper.network.status.snapshots MAX_SEARCHED",
         "keeper.snapshot.queries.outcomes MAX_REMEMBERED",
         "keeper.web.server MAX_STREAMS",
