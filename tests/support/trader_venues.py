@@ -36,13 +36,15 @@ def folder(anvil_binary: Path, tmp_path_factory: pytest.TempPathFactory) -> Iter
 @contextmanager
 def served(folder: Path, client: Client, dollars: int) -> Iterator[Served]:
     """Yield a client that has deposited, and its keeper. The chains are reverted afterwards."""
-    keeper, working = ApprovingKeeper(folder, client.connection.account), []
+    keeper = ApprovingKeeper(folder, client.connection.account)
+    is_working = False
 
     def work(_: float) -> None:
-        if not working:  # the keeper's own connection waits for receipts too
-            working.append(True)
+        nonlocal is_working
+        if not is_working:  # the keeper's own connection waits for receipts too
+            is_working = True
             keeper.work()
-            working.clear()
+            is_working = False
 
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=work)
     with patch.object(session, "time", clock), reverting(client):

@@ -257,11 +257,12 @@ async def _report(sites: Sequence[_Site], checker: _StatusChecker, advised: int)
             false_green_s <= MAX_FALSE_GREEN_S
         ),
     }
-    return {
+    report = {
         "guarded_liquidated": int(guarded),
         "unguarded_liquidated": int(twin),
         "false_green_s": false_green_s,
         "lowest_health": round(checker.lowest_health / ETHER, 3),
         "transfers": (await _transfers(sites))[1],
         "gas_advised_wei": advised,
-    } | verdict(checks)
+    }
+    return report | verdict(checks)
