@@ -12,7 +12,8 @@ from typing import NewType
 
 import trio
 
-Instant = NewType("Instant", float)
+from keeper.common.units import Instant as Instant
+
 UnixTime = NewType("UnixTime", float)
 NEVER = Instant(-math.inf)
 """The instant of something that has not happened. Its age is infinite."""
