@@ -3,4 +3,4 @@
 The packages and their import order are described in docs/explanation/architecture.md.
 """
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
