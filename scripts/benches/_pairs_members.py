@@ -9,7 +9,6 @@ Run this module as its own process: it replaces the clocks.
 
 from tests.support.faults.virtual_time import clock  # isort: skip
 
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
@@ -21,11 +20,11 @@ from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.network.deploy.contract_calls import transaction
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.decisions import Context, Decision
-from keeper.trader.connection.errors import StillPendingError
 from scripts.benches._trader_waits import DEPOSIT_USD, LEAVER, LONGS, Journey, play
 from tests.support.clusters import start_all
 from tests.support.contracts import E8, ETH_USD
 from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.in_process import attempt
 from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.planned import HUB, PRICE_USD, USD, VENUE
 
@@ -92,8 +91,12 @@ class LendingJourney(Journey):
                 ticks.append(context.tick)
             return derive(rule, context, state)
 
-        with patch.object(TransferRule, "derive", observed), suppress(StillPendingError):
-            await self.trade(index, f"order ETH-USD {ORDER_ETH} --timeout {LEAD_S + 90}s")
+        with patch.object(TransferRule, "derive", observed):
+            ended = await attempt(
+                f"trade account order ETH-USD {ORDER_ETH} --timeout {LEAD_S + 90}s"
+                f" --network net.json {self.endpoints} --key {index}.key"
+            )
+        assert not ended.status or "the request stays open" in ended.text, ended.text
         return min(ticks)
 
     async def _holdings(self, index: int) -> dict[str, Any]:
