@@ -147,9 +147,13 @@ class Stops(Journey):
         await launch.stop_keepers(cluster)
         await self._open_positions()
         seen: dict[str, Any] = {"calls_without": await self._idle_calls()}
-        await launch.stop_keepers(cluster)
-        await self._as_crowd(data for holder in self.holders for data in self._setting(holder))
-        seen["calls_with"] = await self._idle_calls()
+        # A member polls faster while the price is near a trigger, so those are set last.
+        far = [*self.closing, *self.idle]
+        near = [holder for holder in self.holders if holder.stop_e8 != E8]
+        for name, holders in (("calls_with", far), ("calls_near", near)):
+            await launch.stop_keepers(cluster)
+            await self._as_crowd(data for holder in holders for data in self._setting(holder))
+            seen[name] = await self._idle_calls()
         duty = await self._duty(0)
         seen["watched"] = duty["triggers"] * duty["watching"]
         self.first_block = self.chain.head

@@ -106,6 +106,9 @@ def crowd(triggers: int) -> None:
     at_most("stops that fire at it", fired, "stops", 0)
     ratio = seen["calls_with"] / seen["calls_without"]
     at_most("a member's RPC calls with idle triggers, against none", ratio, "x", 1.05)
+    figure(
+        "the same with the price near a trigger", seen["calls_near"] / seen["calls_without"], "x"
+    )
 
 
 def kept(day: str) -> None:
