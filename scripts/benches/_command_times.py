@@ -12,10 +12,10 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from tests.support.checkouts import checkout
 from tests.support.figures import at_most, figure
+from tests.support.pages.trader_page import running
+from tests.support.releases.checkouts import checkout
 from tests.support.shared_data import ROOT
-from tests.support.trader_page import running
 
 RELEASE = "9f973d89fabf239c4cabe2f9c9f364f5ae79d353"
 ROUNDS = 5

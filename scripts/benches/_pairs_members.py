@@ -21,11 +21,11 @@ from keeper.network.deploy.contract_calls import transaction
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.decisions import Context, Decision
 from scripts.benches._trader_waits import DEPOSIT_USD, LEAVER, LONGS, Journey, play
-from tests.support.clusters import start_all
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.contracts import E8, ETH_USD
-from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.in_process import attempt
 from tests.support.resource_usage import progress
+from tests.support.scenarios.clusters import start_all
 from tests.support.virtual_devnet.planned import HUB, PRICE_USD, USD, VENUE
 
 STEPS = replace(ETHEREUM_STEPS, step_s=ETHEREUM_STEPS.step_s + 1)

@@ -19,11 +19,11 @@ from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.services import cctp_attester
 from keeper.trader import Client
-from tests.support.clusters import devnet
 from tests.support.faults.blocking import in_loop, run_blocking
 from tests.support.figures import at_most, figure
 from tests.support.in_process import run_client
 from tests.support.resource_usage import progress
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 FINALITY_S, BLOCK_S, TICK_MS = 960, 2, 2_000

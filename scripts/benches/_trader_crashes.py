@@ -21,8 +21,8 @@ from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.snapshot.clearing.leverage import EXAMPLE_USD, max_leverage_ppm
 from keeper.snapshot.decision_fields import AwardFields, fields_of
 from tests.support.campaign.economy import DEPLOYED, HUB, LARGE, SLOW_S, Economy
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.contracts import E8, USD
-from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.models.slow_finality import main_parameters
 
 REPORT_S, LIQUIDATION_S = 12, 21

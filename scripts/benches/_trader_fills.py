@@ -15,8 +15,8 @@ import trio
 
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.releases import CURRENT_VERSION
+from tests.support.chains.trader_chains import deploying_version
 from tests.support.faults import clock
-from tests.support.trader_chains import deploying_version
 from tests.support.virtual_devnet.distance import distant_nodes
 from tests.support.virtual_devnet.planned import PRICE_USD, VENUE
 

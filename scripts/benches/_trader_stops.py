@@ -41,11 +41,11 @@ from keeper.network.duties.quotes.sender import VOTE_GAS, VOTES_GAS
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from tests.support.clusters import kill_all, start_all
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.faults import clock
 from tests.support.faults.chain import ChainRules
-from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.resource_usage import progress
+from tests.support.scenarios.clusters import kill_all, start_all
 from tests.support.virtual_devnet.keepers import running_home
 from tests.support.virtual_devnet.planned import ADMIN, BLOCK_S, FOUNDER, HUB, PRICE_USD, USD, VENUE
 

@@ -12,7 +12,7 @@ from typing import Any
 import trio
 
 from keeper.contracts.records.positions import SystemAccount
-from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
+from tests.support.chains.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.virtual_devnet.planned import (
     HUB,
     PRICE_USD,

@@ -30,7 +30,7 @@ from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.network.node import Node
 from p2p.transport.noise_io import Socket
-from tests.support.clusters import devnet
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet import keepers as tasks
 from tests.support.virtual_devnet.distance import distant_nodes
 from tests.support.virtual_devnet.rig import scratch_folder, virtual_keepers

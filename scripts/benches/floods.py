@@ -15,12 +15,12 @@ import structlog
 
 from keeper.contracts.quotes import QUOTE_S
 from keeper.devnet import previous_release
-from tests.support.checkouts import checkout
 from tests.support.figures import at_least, at_most, figure
 from tests.support.floods.bounds import FLOODED
 from tests.support.floods.checker import harms, violations
 from tests.support.floods.hidden_openings import gain_on_version_6, gain_on_version_7
 from tests.support.floods.users import Results
+from tests.support.releases.checkouts import checkout
 from tests.support.shared_data import ROOT
 
 RELEASE = "9f973d89"

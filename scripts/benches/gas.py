@@ -6,9 +6,9 @@ the seal is k-of-n ECDSA.
 
 import sys
 
-from tests.support.committee_gas import gas_figures
-from tests.support.contract_gas import deployment_gas, measure, measure_amsterdam, write_docs
 from tests.support.figures import at_least, at_most, exit_by_goals, figure
+from tests.support.gas.committee_gas import gas_figures
+from tests.support.gas.contract_gas import deployment_gas, measure, measure_amsterdam, write_docs
 
 
 def main() -> None:

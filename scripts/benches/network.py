@@ -17,9 +17,9 @@ from keeper.devnet import launch
 from keeper.devnet.scenarios import liquidation
 from scripts.benches._crowd import Crowd
 from tests.support import loop_holds
-from tests.support.clusters import devnet
 from tests.support.figures import at_most, figure, result_of_module, run_parts
 from tests.support.resource_usage import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
+from tests.support.scenarios.clusters import devnet
 
 DAY_S, MONTH_S = 86_400, 30 * 86_400
 

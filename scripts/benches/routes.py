@@ -29,8 +29,8 @@ from tests.support.bridges.chains import (
     BridgedChains,
     bridged_chains,
 )
+from tests.support.chains.trader_chains import USD
 from tests.support.figures import at_least, at_most, figure, run_parts
-from tests.support.trader_chains import USD
 
 DIRECTIONS = {
     "between rollups": (ROLLUP, OTHER_ROLLUP),

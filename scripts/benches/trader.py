@@ -14,8 +14,8 @@ from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
 from keeper.snapshot.quotes.pricing import UNCHANGED_AGE_S
 from scripts.benches._trader_crashes import LIQUIDATION_S, REPORT_S, CrashDay, StopDay
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.figures import at_least, at_most, figure, result_of_module
-from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.resource_usage import progress
 from tests.support.shared_data import ROOT
 

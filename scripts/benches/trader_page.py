@@ -21,9 +21,9 @@ from pathlib import Path
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
 from keeper.settings.home_files import LOCK_FILE
-from tests.support.browser import chromium
 from tests.support.figures import at_most, figure
-from tests.support.trader_page import PageUser, Relay, running
+from tests.support.pages.browser import chromium
+from tests.support.pages.trader_page import PageUser, Relay, running
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "trade.png"
 STEP_S = 20

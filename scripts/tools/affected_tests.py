@@ -17,7 +17,7 @@ from pathlib import Path
 _DOTTED = re.compile(r"\b(?:keeper|p2p|policies|scripts|tests)(?:\.\w+)+")
 _FROM_IMPORT = re.compile(r"^\s*from ([\w.]+) import (\([^)]*|.*)", re.MULTILINE)
 _COMPUTED_NAME = re.compile(r'f"((?:keeper|p2p|policies|scripts|tests)\.(?:\w+\.)+)\{')
-_BROWSER, _PAGE_FILES = "tests/support/browser.py", (".js", ".html", ".css")
+_BROWSER, _PAGE_FILES = "tests/support/pages/browser.py", (".js", ".html", ".css")
 _TREE_TESTS = [
     f"tests/unit/test_{name}.py" for name in ("docs_links", "named_files", "architecture")
 ]

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from keeper.devnet import control
-from tests.support.browser import chromium
+from tests.support.pages.browser import chromium
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "network.png"
 WIDTH = 1280

@@ -10,10 +10,10 @@ import trio
 
 from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet.chains import ensure_anvil
-from tests.support.browser import chromium
-from tests.support.browser_wallet import BATCHING
 from tests.support.guard.order_setup import browser_wallet, with_page
-from tests.support.setup_page import OWNER, two_loans
+from tests.support.pages.browser import chromium
+from tests.support.pages.browser_wallet import BATCHING
+from tests.support.pages.setup_page import OWNER, two_loans
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "setup.png"
 

@@ -64,7 +64,7 @@ from tests.support.contracts import (
     voted,
 )
 from tests.support.models.clearing import CREDIT_LIFE_S, ClearingEnv
-from tests.support.released_contracts import creation_data, released_abi
+from tests.support.releases.released_contracts import creation_data, released_abi
 
 USDC = symbol("USDC")
 MEMBER_NAMES = tuple(f"member {i}" for i in range(4))

@@ -460,7 +460,7 @@ def test_member_addresses_are_those_of_the_operator_keys() -> None:
 
 
 def test_gas_stays_within_its_goals() -> None:
-    from tests.support.committee_gas import gas_figures
+    from tests.support.gas.committee_gas import gas_figures
 
     figures = gas_figures()
     for name, (value, limit) in figures.items():

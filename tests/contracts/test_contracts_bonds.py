@@ -8,7 +8,7 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.contracts import artifact, deploy_data, leaves
 from keeper.network.deploy.creation import Creation
-from tests.support.block_history import HISTORY
+from tests.support.chains.block_history import HISTORY
 from tests.support.contracts import (
     EPOCH,
     ETHER,

@@ -16,7 +16,7 @@ from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.header import SnapshotHeader, Totals
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
-from tests.support.block_history import HISTORY
+from tests.support.chains.block_history import HISTORY
 from tests.support.contracts import (
     EPOCH,
     NETWORK,

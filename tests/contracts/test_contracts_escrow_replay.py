@@ -11,7 +11,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from tests.support.contracts import EPOCH, NETWORK, ContractEnv, seat
-from tests.support.flow_net import FIRST, rolled_back, small_env
+from tests.support.flows.net import FIRST, rolled_back, small_env
 
 COMMIT, ABORT = 1, 2
 NEXT = PrivateKey(keccak(b"next committee"))

@@ -9,8 +9,8 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import symbol
 from keeper.trader.connection.session import Connection
 from keeper.trader.vault.settler import gas_cost
-from tests.support.amsterdam import assert_figures
-from tests.support.contract_gas import DOCS, documented, measure, measure_amsterdam
+from tests.support.gas.amsterdam import assert_figures
+from tests.support.gas.contract_gas import DOCS, documented, measure, measure_amsterdam
 
 
 @pytest.mark.slow

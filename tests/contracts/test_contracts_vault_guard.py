@@ -13,7 +13,7 @@ from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.parameters import Parameters
 from tests.contracts import test_contracts_vault as vault
 from tests.contracts.test_contracts_vault import balance, release
-from tests.support.breaker_votes import govern
+from tests.support.chains.breaker_votes import govern
 from tests.support.contracts import (
     BREAKER_STEPS,
     HAND_OVER,

@@ -14,8 +14,8 @@ from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_com
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall, contract_address
 from keeper.venues.close_contract import CREATE2_DEPLOYER
-from tests.support.amsterdam import Machine, Transaction, node_process
 from tests.support.contracts import E8, NETWORK, USD, ContractEnv, members
+from tests.support.gas.amsterdam import Machine, Transaction, node_process
 
 pytestmark = pytest.mark.npm
 CHAIN, SECRET, BLOCK_GAS = ChainId(31501), keccak(b"deployer"), 60_000_000

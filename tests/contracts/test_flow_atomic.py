@@ -19,7 +19,7 @@ from keeper.snapshot.decisions import Decision
 from keeper.snapshot.flow_state import FlowState
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, STALL_S, FlowRule
 from tests.support.contracts import EPOCH, NETWORK, ContractEnv, Reverted
-from tests.support.flow_net import (
+from tests.support.flows.net import (
     ACTORS,
     DAY_S,
     ESCAPE,

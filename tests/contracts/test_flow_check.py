@@ -18,7 +18,7 @@ from keeper.common.units import symbol
 from keeper.flows import planning
 from keeper.snapshot.decisions import AgreedPrice
 from tests.contracts import test_flow_cli as flow_cli
-from tests.support.flow_net import FIRST, START_BALANCE
+from tests.support.flows.net import FIRST, START_BALANCE
 
 home, deployed = flow_cli.home, flow_cli.deployed  # fixtures
 Home, hexed = flow_cli.Home, flow_cli.hexed

@@ -50,7 +50,7 @@ from tests.support.contracts import (
     republish_prices,
     set_price,
 )
-from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
+from tests.support.flows.net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 KEYS = [ContractEnv.key(payer) for payer in ("alice", "bob")]
 ORDER = {

@@ -27,7 +27,7 @@ from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
 from tests.contracts.test_flow_cli import Home, deployed, hexed, home, prepare, stages
 from tests.support.contracts import EPOCH, ContractEnv, Reverted, compact, vote_digest
-from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE
+from tests.support.flows.net import ESCAPE, FIRST, LAG, START_BALANCE
 
 __all__ = ["deployed", "home"]
 

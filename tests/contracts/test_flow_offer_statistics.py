@@ -34,8 +34,8 @@ from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import CutBlock
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD, ContractEnv, give_credit
-from tests.support.flow_logs import LoggedNet, Stamped
-from tests.support.flow_net import FIRST, START_BALANCE, rolled_back
+from tests.support.flows.logs import LoggedNet, Stamped
+from tests.support.flows.net import FIRST, START_BALANCE, rolled_back
 
 USDC = symbol("USDC")
 HERE, THERE = ChainId(FIRST), ChainId(FIRST + 1)

@@ -30,7 +30,7 @@ from tests.support.contracts import (
     account_id,
     give_credit,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
+from tests.support.flows.net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
 
 OPENS = (5 * E8, -5 * E8)
 """A basis: long on the first chain, short on the second."""

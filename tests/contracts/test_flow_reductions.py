@@ -31,7 +31,7 @@ from tests.support.contracts import (
     perps_args,
     trade,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
+from tests.support.flows.net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
 
 LOCK_S = 600
 SIZES = (10 * E8, -4 * E8)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.contracts.test_flow_atomic import FOUR, TWO, Flow
 from tests.support.contracts import ContractEnv, Reverted
-from tests.support.flow_net import ACTORS, START_BALANCE, Net, rolled_back
+from tests.support.flows.net import ACTORS, START_BALANCE, Net, rolled_back
 
 
 def move(net: Net, flows: list[Flow], unlocked: list[tuple[Flow, int]], rng: random.Random) -> str:

@@ -6,11 +6,11 @@ A mirrored env repeats every transaction on a second EVM and fails if result or 
 import pytest
 
 from keeper.contracts import artifact, deploy_data
-from tests.support.amsterdam import Machine, node_process
-from tests.support.breaker_votes import by_quorum
-from tests.support.contract_gas import fallback, intent_rows, osaka, withdrawal
+from tests.support.chains.breaker_votes import by_quorum
 from tests.support.contracts import BREAKER_STEPS, HAND_OVER, USD, build_env, fund
-from tests.support.released_contracts import released_creation
+from tests.support.gas.amsterdam import Machine, node_process
+from tests.support.gas.contract_gas import fallback, intent_rows, osaka, withdrawal
+from tests.support.releases.released_contracts import released_creation
 
 pytestmark = pytest.mark.npm
 

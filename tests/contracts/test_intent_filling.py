@@ -41,7 +41,7 @@ from tests.contracts.test_intent_settlement import (
     submit_outstanding,
 )
 from tests.support.blocks import in_background
-from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net
+from tests.support.flows.net import FIRST, LAG, START_BALANCE, Net
 
 __all__ = ["net"]
 

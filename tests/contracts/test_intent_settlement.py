@@ -14,7 +14,7 @@ from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from tests.support.contracts import NETWORK, ContractEnv, Reverted
-from tests.support.flow_net import DAY_S, LAG, START_BALANCE, Net, rolled_back
+from tests.support.flows.net import DAY_S, LAG, START_BALANCE, Net, rolled_back
 
 LIFE_S = 600
 

@@ -17,7 +17,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot import breaker_levels
 from keeper.snapshot.committee import governance
-from tests.support.breaker_votes import govern
+from tests.support.chains.breaker_votes import govern
 from tests.support.contracts import ContractEnv, Receipt, keep_root
 from tests.support.models.token_bucket import NotTaken, TokenBucket
 

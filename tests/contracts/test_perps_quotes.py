@@ -12,8 +12,7 @@ from keeper.contracts import artifact, leaves
 from keeper.contracts.releases import runtime_layout
 from keeper.margin.breaker import BreakerLevel
 from tests.support import contracts
-from tests.support.contracts import E8, ETH_USD, USD, Reverted, account_id, back_house, give_credit
-from tests.support.two_market_venue import (
+from tests.support.chains.two_market_venue import (
     BELOW,
     BTC,
     DELAY_S,
@@ -27,6 +26,7 @@ from tests.support.two_market_venue import (
     TwoMarketVenue,
     terms,
 )
+from tests.support.contracts import E8, ETH_USD, USD, Reverted, account_id, back_house, give_credit
 
 INVALID, EXPIRED = "perps: invalid quote", "perps: quote expired"
 NO_PRICE_YET = "perps: price not yet available"

@@ -9,8 +9,7 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.margin.breaker import BreakerLevel
-from tests.support.contracts import E8, Reverted
-from tests.support.two_market_venue import (
+from tests.support.chains.two_market_venue import (
     ABOVE,
     BELOW,
     BTC,
@@ -21,6 +20,7 @@ from tests.support.two_market_venue import (
     TwoMarketVenue,
     terms,
 )
+from tests.support.contracts import E8, Reverted
 
 STEPS = 150
 PAUSES_S = [0, 2, 11, 31, DELAY_S + 1] * 20 + [3_700]

@@ -8,8 +8,7 @@ from keeper.contracts.records import compaction
 from keeper.contracts.records.perps import ORDERED_TOPIC, TRIGGER_SET_TOPIC, logged_trigger
 from keeper.contracts.triggers import Side, Trigger
 from keeper.margin.breaker import BreakerLevel
-from tests.support.contracts import BTC_USD, E8, ETH_USD
-from tests.support.two_market_venue import (
+from tests.support.chains.two_market_venue import (
     ABOVE,
     BELOW,
     BTC,
@@ -18,6 +17,7 @@ from tests.support.two_market_venue import (
     TwoMarketVenue,
     terms,
 )
+from tests.support.contracts import BTC_USD, E8, ETH_USD
 
 
 @pytest.fixture

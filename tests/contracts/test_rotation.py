@@ -32,7 +32,7 @@ from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
 from tests.support.contracts import EPOCH, ContractEnv, Reverted, hexed, make_seal, voted
-from tests.support.flow_net import FIRST, LAG, Net, rolled_back, small_env
+from tests.support.flows.net import FIRST, LAG, Net, rolled_back, small_env
 
 BONDS = b"\xb0" * 20
 NEWCOMER = bytes([200]) * 20

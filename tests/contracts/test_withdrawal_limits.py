@@ -22,7 +22,7 @@ from keeper.margin.withdrawal_limits import (
 )
 from keeper.settings.network import Token
 from keeper.settings.waits import Waits
-from tests.support.breaker_votes import govern
+from tests.support.chains.breaker_votes import govern
 from tests.support.contracts import (
     BREAKER_STEPS,
     HAND_OVER,
@@ -34,7 +34,7 @@ from tests.support.contracts import (
     account_id,
     fund,
 )
-from tests.support.released_contracts import creation_data, released_creation
+from tests.support.releases.released_contracts import creation_data, released_creation
 
 HOUR_S, QUEUE_S = 3_600, 7_200
 WAITS = Waits(960, 1_440, counts_reports=True)

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support import preloaded
-from tests.support.browser import Browser, chromium
+from tests.support.pages.browser import Browser, chromium
 
 
 def pytest_configure(config: pytest.Config) -> None:

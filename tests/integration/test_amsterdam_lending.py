@@ -19,7 +19,8 @@ from keeper.guard.unwind.order import permit_call, unwind_call
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import FeeSchedule, dependent_gas
 from keeper.venues.loans import repay_helper
-from tests.support.amsterdam import (
+from tests.support.bridges.across import spoke
+from tests.support.gas.amsterdam import (
     Machine,
     Transaction,
     assert_figures,
@@ -28,7 +29,6 @@ from tests.support.amsterdam import (
     replay_on,
     under_both,
 )
-from tests.support.bridges.across import spoke
 from tests.support.guard.chains import order_of, signed_by
 from tests.support.guard.unwinds import GUARD, OWNER, v2_order
 from tests.support.protocols.lending import ETHER, USD, lending

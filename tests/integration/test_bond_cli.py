@@ -30,9 +30,9 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.sessions import session_sender
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
+from tests.support.chains.trader_chains import GROUP
 from tests.support.commands import invoke_in_thread
 from tests.support.contracts import NETWORK, make_seal, members
-from tests.support.trader_chains import GROUP
 
 pytestmark = pytest.mark.anvil
 HUB = ChainId(31501)

@@ -17,7 +17,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil
 from tests.support.anvil import chain_of, frozen
 from tests.support.blocks import in_background, raises_fault
-from tests.support.chain_ports import CHAIN, Watcher
+from tests.support.chains.chain_ports import CHAIN, Watcher
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil

@@ -16,7 +16,7 @@ from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from tests.support.blocks import raises_fault
-from tests.support.chain_ports import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
+from tests.support.chains.chain_ports import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
 from tests.support.timeouts import fail_after
 
 GWEI = 10**9

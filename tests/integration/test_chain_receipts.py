@@ -9,7 +9,7 @@ import pytest
 from keeper.chain.evm import codec, mpt
 from keeper.chain.evm.receipts import proven_logs
 from keeper.chain.port import Header
-from tests.support.chain_ports import ECHO, evm_knobs
+from tests.support.chains.chain_ports import ECHO, evm_knobs
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil

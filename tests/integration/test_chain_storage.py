@@ -11,7 +11,7 @@ from keeper.chain.storage import ProofMismatch, audit, vyper_slot
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from tests.support.chain_ports import evm_knobs
+from tests.support.chains.chain_ports import evm_knobs
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil

@@ -12,7 +12,7 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.http import HttpRpc
 from keeper.chain.trio_web3 import trio_web3
 from keeper.common.errors import RemoteFault
-from tests.support.chain_ports import ECHO, evm_knobs
+from tests.support.chains.chain_ports import ECHO, evm_knobs
 from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from keeper.contracts.records.positions import SystemAccount, system_account
-from tests.support.two_chains import E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
+from tests.support.chains.two_chains import E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
 
 pytestmark = pytest.mark.anvil
 LENT = 3_000 * USD

@@ -20,7 +20,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.competition.false_heads import find_false_heads
 from keeper.snapshot.decisions import Decision
 from keeper.transactions.calls import BatchCall
-from tests.support.two_chains import BOND, E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
+from tests.support.chains.two_chains import BOND, E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
 
 pytestmark = pytest.mark.anvil
 OPENED, FALLEN = 2_000, 1_820

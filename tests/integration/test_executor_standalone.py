@@ -20,7 +20,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, TaskState, TransactionRequest
 from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
-from tests.support.stub_providers import InProcess
+from tests.support.chains.stub_providers import InProcess
 
 pytestmark = pytest.mark.anvil
 

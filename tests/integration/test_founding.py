@@ -94,7 +94,13 @@ async def test_the_scenario_holds_when_the_fifth_keeper_misses_the_first_auction
 )
 def test_the_scenario_holds_on_separate_hosts_with_nat_delay_and_loss(tmp_path):
     namespace = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
-    play = [sys.executable, "-m", "tests.support.separate_hosts", str(tmp_path), str(CACHE)]
+    play = [
+        sys.executable,
+        "-m",
+        "tests.support.scenarios.separate_hosts",
+        str(tmp_path),
+        str(CACHE),
+    ]
     ensure_anvil(CACHE)  # the namespace has no route to fetch it
     done = subprocess.run(
         [*namespace, *play], cwd=ROOT, capture_output=True, text=True, timeout=1200, check=False

@@ -11,8 +11,8 @@ from keeper.devnet.nodes.geth import ensure_geth
 from keeper.devnet.nodes.geth_chain import run_geth
 from tests.integration.test_devnet_scenarios import VIRTUAL, check_liquidations, left_behind, up
 from tests.support.anvil import CACHE
+from tests.support.chains.geth import ON_GETH, require_geth
 from tests.support.figures import run_module
-from tests.support.geth import ON_GETH, require_geth
 from tests.support.shared_data import shared_path
 
 pytestmark = pytest.mark.libp2p

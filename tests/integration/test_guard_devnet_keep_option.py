@@ -11,8 +11,8 @@ from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet.chains import free_port
 from keeper.devnet.scenarios.standalone import guard
 from keeper.web.client import request
-from tests.support.browser import chromium
 from tests.support.manual import blocks_of, found_in
+from tests.support.pages.browser import chromium
 from tests.support.shell import Shell
 from tests.support.timeouts import fail_after
 

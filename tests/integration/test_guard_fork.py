@@ -18,8 +18,8 @@ from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.settings.editing import change_settings
 from keeper.venues.deployments import section_of
 from tests.support.anvil import CACHE as ANVIL_CACHE
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.bridges.across import spoke
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.guard.fork_origins import DEBT, OWNER, ForkOrigins, fork_origins
 from tests.support.guard.orders import deploy_protect
 from tests.support.protocols.lending import CACHE, ETHER, USD

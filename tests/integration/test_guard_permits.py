@@ -25,7 +25,7 @@ from tests.integration.test_guard_setup import (
     stored,
     while_mining,
 )
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.guard.chains import closed, guard_of, mine, until
 from tests.support.guard.order_setup import keeper
 from tests.support.guard.order_terms import raw

@@ -23,7 +23,7 @@ from tests.integration.test_guard_setup import (
     while_mining,
 )
 from tests.integration.test_venue_morpho import PRE_LIQUIDATION
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.guard.order_setup import keeper, send_as
 from tests.support.guard.order_terms import raw
 from tests.support.protocols.lending import CACHE, ETHER, USD

@@ -22,11 +22,11 @@ from keeper.settings import config
 from keeper.venues import morpho_api
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
-from tests.support.browser import chromium
-from tests.support.browser_wallet import BrowserWallet, page_request, signer
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.guard.order_setup import keeper, printed_json, send_as, with_page
 from tests.support.guard.orders import delegate_to_metamask, deploy_stata
+from tests.support.pages.browser import chromium
+from tests.support.pages.browser_wallet import BrowserWallet, page_request, signer
 from tests.support.protocols.aave_vault import save
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho

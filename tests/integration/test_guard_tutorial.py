@@ -24,9 +24,9 @@ from keeper.guard.setup.context import GuardContext
 from keeper.node.doctor.accounts import grade_gas
 from keeper.settings import config
 from keeper.web.client import request
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
-from tests.support.browser import chromium
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.guard.order_setup import browser_wallet, keeper, printed_json, with_page
+from tests.support.pages.browser import chromium
 from tests.support.protocols.lending import ETHER, USD
 from tests.support.timeouts import fail_after
 

@@ -17,10 +17,10 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.routes import QUOTE_LIFETIME_S, SaleAttempt
 from keeper.settings import keys
 from tests.integration.test_guard_cli import create_home, keeper
-from tests.support.browser_wallet import page_request
 from tests.support.guard.chains import refusal, signed_by, undone
 from tests.support.guard.order_setup import with_page
 from tests.support.guard.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
+from tests.support.pages.browser_wallet import page_request
 from tests.support.protocols.lending import E8, ETHER, USD, lending
 from tests.support.protocols.safe import deploy_safe, safe_signature
 

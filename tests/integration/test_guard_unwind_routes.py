@@ -18,7 +18,7 @@ from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.integration.test_venue_routes import swap_api
-from tests.support.amsterdam import assert_figures, regular_blocks, under_both
+from tests.support.gas.amsterdam import assert_figures, regular_blocks, under_both
 from tests.support.guard.chains import (
     GUARD_SETTINGS,
     closed,
@@ -31,7 +31,7 @@ from tests.support.guard.chains import (
 from tests.support.guard.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
 from tests.support.protocols.lending import ETHER, USD, lending
 from tests.support.protocols.stand_in_tokens import SHARE, compiled
-from tests.support.transport import params_of, path_of, replace_transport
+from tests.support.servers.transport import params_of, path_of, replace_transport
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 VAULT, WRAPPER, PLAIN = range(3)

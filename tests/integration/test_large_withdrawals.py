@@ -19,8 +19,8 @@ from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents import withdrawal_parts
 from keeper.trader.vault import balances as vault
-from tests.support import trader_chains
-from tests.support.trader_chains import (
+from tests.support.chains import trader_chains
+from tests.support.chains.trader_chains import (
     HUB,
     KEY,
     USD,
@@ -29,7 +29,7 @@ from tests.support.trader_chains import (
     reverting,
     running_chains,
 )
-from tests.support.trader_venues import pass_time
+from tests.support.chains.trader_venues import pass_time
 
 pytestmark = pytest.mark.anvil
 PAYEE = "0x" + "22" * 20

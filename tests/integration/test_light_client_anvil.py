@@ -27,7 +27,7 @@ from keeper.devnet.nodes.beacon import SimulatedBeacon
 from keeper.devnet.nodes.beacon_node import BeaconNode, genesis_time
 from keeper.web.client import get_json
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.chain_ports import CHAIN, ECHO, ECHO_CODE, Watcher
+from tests.support.chains.chain_ports import CHAIN, ECHO, ECHO_CODE, Watcher
 from tests.support.timeouts import fail_after
 
 __all__ = ["anvil_binary"]

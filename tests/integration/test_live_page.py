@@ -38,7 +38,7 @@ from keeper.node.monitoring.alerts import Urgency
 from keeper.web.client import get_json
 from keeper.web.server import Send, Server, StreamingResponse
 from p2p.scoring import PeerStanding
-from tests.support.browser import Browser, chromium
+from tests.support.pages.browser import Browser, chromium
 
 CACHE = Path.home() / ".cache" / "flowkeeper"
 MARKUP = "<img src=x onerror=alert(1)>"

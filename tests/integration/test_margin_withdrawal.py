@@ -22,7 +22,7 @@ from keeper.trader.connection.session import ContractCall
 from keeper.transactions.sessions.session import open_session
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import anvil_binary
-from tests.support.trader_chains import HUB, USD, VENUE, ApprovingKeeper, running_chains
+from tests.support.chains.trader_chains import HUB, USD, VENUE, ApprovingKeeper, running_chains
 
 __all__ = ["anvil_binary"]
 pytestmark = pytest.mark.anvil

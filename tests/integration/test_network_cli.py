@@ -41,7 +41,7 @@ from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
 from tests.support.commands import invoke_in_thread
-from tests.support.released_contracts import released_code
+from tests.support.releases.released_contracts import released_code
 from tests.support.signing.ceremony import Ceremonies
 
 pytestmark = pytest.mark.anvil

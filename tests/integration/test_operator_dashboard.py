@@ -14,9 +14,9 @@ from keeper.liquidator.dashboard import venue_rows
 from keeper.margin.book import Book
 from keeper.node.monitoring.alerts import Urgency
 from policies.records.income import IncomeEntry, IncomeKind
-from tests.support.browser import Browser
-from tests.support.dashboard import DashboardFixture, served
 from tests.support.models.clearing import A
+from tests.support.pages.browser import Browser
+from tests.support.pages.dashboard import DashboardFixture, served
 from tests.unit.cli.test_status_text import DESK
 
 READY = "return !document.querySelector('#rest').hidden"

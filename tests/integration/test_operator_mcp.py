@@ -18,7 +18,7 @@ from keeper.node.supervisor import locked
 from keeper.settings import config
 from keeper.web.server import Server
 from policies.records.format import RecordWriter, Sealed
-from tests.support.dashboard import DashboardFixture
+from tests.support.pages.dashboard import DashboardFixture
 from tests.unit.node.test_backup import FILE
 
 

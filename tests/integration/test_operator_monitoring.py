@@ -20,11 +20,11 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.node.api.status import Health, StatusRoutes
 from keeper.web.server import Server
-from tests.support.dashboard import DashboardFixture
 from tests.support.generated import prometheus_files as monitoring
 from tests.support.generated.reference_pages import declared
 from tests.support.liquidator.new_user import PASSWORD, lines, newcomer
 from tests.support.models.clearing import A
+from tests.support.pages.dashboard import DashboardFixture
 from tests.support.timeouts import fail_after
 
 DEPLOY = Path(__file__).resolve().parents[2] / "scripts" / "deploy"

@@ -11,9 +11,9 @@ from keeper.common.metrics import Metrics
 from keeper.node.dashboard.overview import POLL_S
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
-from tests.support.alert_receiver import Receiver
-from tests.support.dashboard import DashboardFixture
 from tests.support.models.clearing import A
+from tests.support.pages.dashboard import DashboardFixture
+from tests.support.servers.alert_receiver import Receiver
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
 

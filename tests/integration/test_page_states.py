@@ -21,9 +21,9 @@ from keeper.settings.sections import Http
 from keeper.web.server import Server
 from tests.integration.test_wallet_page import ACCOUNT, MARKUP, PAYMENT
 from tests.support.conditions import Reports
-from tests.support.dashboard import KEEPERS, ME, DashboardFixture
 from tests.support.models.clearing import ETH, UNIT, USD, A, B, trader
 from tests.support.pages.colours import GREEN_S, seconds_of_green, until_green
+from tests.support.pages.dashboard import KEEPERS, ME, DashboardFixture
 
 
 class ServedKeeper:

@@ -17,7 +17,7 @@ from policies.records.income import IncomeEntry, IncomeKind
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 from policies.testing import make_view
 from tests.integration.test_operator_dashboard import READY, DashboardFixture, served
-from tests.support.browser import chromium
+from tests.support.pages.browser import chromium
 
 ME, WON, LOST = b"m" * 20, b"w" * 32, b"l" * 32
 

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from keeper.cli.policy.app import app
 from policies.data.series import read
 from tests.support.cached_packages import CCXT, installed
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 START_S = 1_722_816_000
 OPEN_MINUTE = 1_500

@@ -21,8 +21,8 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.nodes import geth
 from keeper.network.deploy import network_plan
 from tests.support.bitcoin.vault import require_litecoind
+from tests.support.chains.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
 from tests.support.commands import invoke
-from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
 from tests.support.manual import blocks_of
 
 pytestmark = pytest.mark.anvil

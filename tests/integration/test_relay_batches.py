@@ -42,11 +42,11 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
-from tests.support import version_3
 from tests.support.anvil import anvil_binary, chain_of, resend_stuck_transactions  # noqa: F401
 from tests.support.consensus.memory_log import MemoryLog
 from tests.support.contracts import EPOCH, NETWORK, NEVER, USD, make_seal, members
 from tests.support.models.snapshots import CHAIN, SPEC, setting
+from tests.support.releases import version_3
 
 pytestmark = pytest.mark.anvil
 KEY, PAYER = PrivateKey(keccak(b"group key")), keccak(b"payer")

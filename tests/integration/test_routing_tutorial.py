@@ -11,7 +11,7 @@ from keeper.devnet.nodes.geth import node_report
 from keeper.settings import config
 from keeper.web.client import get_json
 from tests.integration.test_devnet_scenarios import up
-from tests.support.geth import FINALITY_S, ON_GETH, require_geth
+from tests.support.chains.geth import FINALITY_S, ON_GETH, require_geth
 from tests.support.manual import blocks_of, commands_of
 from tests.support.scenarios import rebate_policy
 from tests.support.shell import Shell

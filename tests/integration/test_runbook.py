@@ -20,4 +20,4 @@ def test_every_command_of_the_page_does_its_job(tmp_path, anvil_binary):
 @pytest.mark.long
 def test_four_processes_recover_from_each_incident(tmp_path, anvil_binary):
     incidents = "omitted_logs", "two_restores", "first_member_away", "lost_disk", "reverted_block"
-    play("tests.support.runbook", tmp_path, *incidents, "pause")
+    play("tests.support.scenarios.runbook", tmp_path, *incidents, "pause")

@@ -7,11 +7,10 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.guard.orders.model import PRICE_SCALE
 from keeper.guard.setup.context import GuardContext
 from keeper.settings import config
-from tests.support.browser import chromium
-from tests.support.browser_wallet import BATCHING
 from tests.support.guard.order_setup import browser_wallet, with_page
-from tests.support.protocols.lending import ETHER, USD
-from tests.support.setup_page import (
+from tests.support.pages.browser import chromium
+from tests.support.pages.browser_wallet import BATCHING
+from tests.support.pages.setup_page import (
     AAVE,
     MORPHO,
     OWNER,
@@ -21,6 +20,7 @@ from tests.support.setup_page import (
     width_on_a_phone,
     words_in_view,
 )
+from tests.support.protocols.lending import ETHER, USD
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

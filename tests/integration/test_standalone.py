@@ -24,8 +24,8 @@ from keeper.standalone.node import StandaloneNode
 from keeper.transactions.request import SenderRole, TransactionRequest
 from keeper.web.client import get_json
 from tests.support.anvil import chain_of
+from tests.support.servers.web3signer import Web3Signer
 from tests.support.timeouts import fail_after
-from tests.support.web3signer import Web3Signer
 
 
 def init(home: Path, *more: str) -> dict[str, object]:

@@ -11,8 +11,8 @@ import pytest
 from keeper.devnet import previous_release
 from keeper.settings.rules import RULE_SET
 from tests.support.anvil import anvil_binary as anvil_binary
+from tests.support.releases.stored_networks import RELEASES
 from tests.support.shared_data import ROOT, shared_path
-from tests.support.stored_networks import RELEASES
 
 LOOPBACK_ONLY = ["unshare", "-rn", "sh", "-c", 'ip link set lo up && "$@"', "-"]
 
@@ -40,7 +40,14 @@ def test_a_stored_network_seals_on_and_its_funds_add_up(release, tmp_path, anvil
     stored = shared_path(f"compat/{RELEASES[release].folder}")
     unpack(stored / "data", tmp_path)
     facts = file.read_text() if (file := stored / "facts.json").exists() else "{}"
-    command = [sys.executable, "-m", "tests.support.stored_networks", release, tmp_path, facts]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.support.releases.stored_networks",
+        release,
+        tmp_path,
+        facts,
+    ]
     done = subprocess.run([*LOOPBACK_ONLY, *command], cwd=ROOT, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()[-3_000:]
     report = json.loads(done.stdout)

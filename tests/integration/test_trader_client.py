@@ -15,9 +15,9 @@ from keeper.contracts.order import decode_order
 from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.vault import settler
-from tests.support.browser_wallet import page_request
-from tests.support.trader_chains import HUB, KEY, USD, VENUE, reverting, running_chains
-from tests.support.trader_venues import pass_time
+from tests.support.chains.trader_chains import HUB, KEY, USD, VENUE, reverting, running_chains
+from tests.support.chains.trader_venues import pass_time
+from tests.support.pages.browser_wallet import page_request
 
 pytestmark = pytest.mark.anvil
 PAYEE = "0x" + "22" * 20

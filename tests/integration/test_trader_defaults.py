@@ -6,8 +6,8 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from tests.integration.test_trader_positions import ETH, folder, net, sizes
-from tests.support.trader_chains import HUB, USD, VENUE
-from tests.support.trader_venues import client
+from tests.support.chains.trader_chains import HUB, USD, VENUE
+from tests.support.chains.trader_venues import client
 
 __all__ = ["client", "folder", "net"]
 pytestmark = pytest.mark.anvil

@@ -30,8 +30,7 @@ from keeper.trader.page.exit_plan import exit_notices
 from keeper.trader.page.shared_reads import QUIET_POLLS, SharedConnection
 from keeper.trader.plans.account import AccountPlanner
 from keeper.web import wallet_queue
-from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
-from tests.support.trader_chains import (
+from tests.support.chains.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
@@ -40,8 +39,9 @@ from tests.support.trader_chains import (
     ApprovingKeeper,
     reverting,
 )
-from tests.support.trader_page import PageUser, Relay, entered, running, serving, until
-from tests.support.trader_venues import folder, pass_time
+from tests.support.chains.trader_venues import folder, pass_time
+from tests.support.pages.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
+from tests.support.pages.trader_page import PageUser, Relay, entered, running, serving, until
 
 __all__ = ["folder"]
 pytestmark = pytest.mark.anvil

@@ -25,13 +25,13 @@ from keeper.trader.page.forms import AnyForm
 from keeper.trader.venue.opening_turn import opening_turn
 from tests.integration.test_trader_positions import finalize
 from tests.integration.test_trader_statement import answers, sealed
-from tests.support.trader_chains import (
+from tests.support.chains.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
     VENUE,
 )
-from tests.support.trader_venues import client, folder, keeper, served
+from tests.support.chains.trader_venues import client, folder, keeper, served
 
 __all__ = ["answers", "client", "folder", "keeper"]
 pytestmark = pytest.mark.anvil

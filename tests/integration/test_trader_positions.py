@@ -29,16 +29,16 @@ from keeper.trader.venue.feed_checks import close_warning
 from keeper.transactions.sessions import session_sender
 from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.web.server import Server
-from tests.support.alert_receiver import Receiver
-from tests.support.trader_chains import (
+from tests.support.chains.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
     USD,
     VENUE,
 )
-from tests.support.trader_venues import client, folder, keeper, served
-from tests.support.two_market_venue import terms as trigger_terms
+from tests.support.chains.trader_venues import client, folder, keeper, served
+from tests.support.chains.two_market_venue import terms as trigger_terms
+from tests.support.servers.alert_receiver import Receiver
 
 __all__ = ["client", "folder", "keeper"]
 pytestmark = pytest.mark.anvil

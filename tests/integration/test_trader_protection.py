@@ -35,8 +35,8 @@ from tests.integration.test_trader_statement import (
     with_bitcoin_cut,
 )
 from tests.integration.test_trader_triggers import E8, change, folder, net, run, said, stored
-from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, VENUE
-from tests.support.trader_venues import client, keeper
+from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, VENUE
+from tests.support.chains.trader_venues import client, keeper
 
 __all__ = ["answers", "client", "folder", "keeper", "net", "run", "said"]
 pytestmark = pytest.mark.anvil

@@ -19,7 +19,7 @@ from keeper.trader.connection.session import ContractCall
 from tests.integration.test_trader_positions import ETH, folder, net, sizes
 from tests.integration.test_trader_statement import answers
 from tests.support.anvil import anvil_binary
-from tests.support.trader_chains import USD, VENUE
+from tests.support.chains.trader_chains import USD, VENUE
 
 __all__ = ["answers", "anvil_binary", "folder", "net"]
 pytestmark = pytest.mark.anvil

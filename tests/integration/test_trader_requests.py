@@ -19,8 +19,8 @@ from keeper.trader.intents import pool_steps
 from keeper.trader.page import forms
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
 from tests.integration.test_trader_statement import answers, sealed
-from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
-from tests.support.trader_venues import client, keeper
+from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
+from tests.support.chains.trader_venues import client, keeper
 
 __all__ = ["answers", "client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil

@@ -21,7 +21,7 @@ from keeper.trader.connection.session import Connection, hex_of
 from keeper.trader.intents.intent import IntentStore
 from keeper.transactions.sessions.notes import PendingTransactions
 from tests.support.bridges.chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, bridged_chains
-from tests.support.trader_chains import KEY, USD, reverting
+from tests.support.chains.trader_chains import KEY, USD, reverting
 
 pytestmark = pytest.mark.anvil
 PAYEE = b"\x77" * 20

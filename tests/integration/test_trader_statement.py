@@ -39,9 +39,9 @@ from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.page.forms import AnyForm
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
-from tests.support.loopback_server import LoopbackServer, QuietHandler
-from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
-from tests.support.trader_venues import client, keeper
+from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
+from tests.support.chains.trader_venues import client, keeper
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 __all__ = ["client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil

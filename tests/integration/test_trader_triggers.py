@@ -14,14 +14,14 @@ from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.protection import watch as protection
-from tests.support.trader_chains import (
+from tests.support.chains.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
     VENUE,
     running_chains,
 )
-from tests.support.trader_venues import client, keeper, served
+from tests.support.chains.trader_venues import client, keeper, served
 
 __all__ = ["client", "keeper"]
 pytestmark = pytest.mark.anvil

@@ -13,8 +13,8 @@ from keeper.trader.connection.session import ContractCall
 from tests.integration.test_trader_pending import order, plan
 from tests.integration.test_trader_positions import STALLED, finalize, let_pass
 from tests.integration.test_trader_triggers import net, said
-from tests.support.trader_chains import HUB, KEY, USD, VENUE, running_chains
-from tests.support.trader_venues import client, keeper
+from tests.support.chains.trader_chains import HUB, KEY, USD, VENUE, running_chains
+from tests.support.chains.trader_venues import client, keeper
 
 __all__ = ["client", "keeper", "net", "said"]
 pytestmark = pytest.mark.anvil

@@ -7,7 +7,7 @@ from keeper.venues import close_contract
 from tests.support.liquidator.venue_runner import keeper_at
 from tests.support.protocols.lending import E8, ETHER, USD
 from tests.support.protocols.stand_in_tokens import SHARE, compiled
-from tests.support.transport import json_response, params_of, path_of, replace_transport
+from tests.support.servers.transport import json_response, params_of, path_of, replace_transport
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 

@@ -21,7 +21,7 @@ from keeper.flows.standing.statement import typed_data
 from keeper.guard.setup.signing import page_server
 from keeper.guard.setup.signing.page_server import answer_of_length, ask_in_browser
 from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
-from tests.support.browser_wallet import BATCHING, BrowserWallet, page_request, signer
+from tests.support.pages.browser_wallet import BATCHING, BrowserWallet, page_request, signer
 from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 
 KEY = b"\x07" * 32

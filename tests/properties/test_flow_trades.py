@@ -18,8 +18,8 @@ from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.venue_head import VenueHead
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.support.campaign.economy import FAST_S, HUB, LARGE, SIXTH_TERMS, Economy, played_once
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
-from tests.support.due_calls import StubChain, run_member
 
 POOL, LIMIT = 1_000_000, 1_800_000
 """A pool's dollars, and the position that it backs on each side."""

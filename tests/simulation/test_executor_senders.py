@@ -36,7 +36,7 @@ from keeper.transactions.request import (
 )
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction, call_of
 from tests.support.blocks import in_background
-from tests.support.chain_ports import ECHO, ETH, echo
+from tests.support.chains.chain_ports import ECHO, ETH, echo
 
 CHAIN = ChainId(7)
 SIGNERS = {lane: Signer(mnemonic_key(index)) for index, lane in enumerate(SenderRole)}

@@ -14,8 +14,8 @@ from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider
 from keeper.settings.network import ChainSpec
-from tests.support.light_client import execution_block
-from tests.support.stub_providers import ClockedNode, InProcess
+from tests.support.chains.light_client import execution_block
+from tests.support.chains.stub_providers import ClockedNode, InProcess
 
 CALL = ("eth_gasPrice", [])
 

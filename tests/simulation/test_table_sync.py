@@ -32,8 +32,8 @@ from p2p.consensus.wal import Final, StoreLog
 from p2p.port import StreamProtocol
 from p2p.types import Certificate, Kind, Member, Proposal
 from p2p.wire import digest_of
-from tests.support.aged_network import past_events
 from tests.support.models.large_states import large_state, networks, snapshot_of
+from tests.support.scenarios.aged_network import past_events
 
 CHAIN, VAULT, REGISTRY = 7, b"\xaa" * 20, b"\xbb" * 20
 CONTRACTS = ("Bonds", REGISTRY), ("Committee", REGISTRY), ("Vault", VAULT)

@@ -12,7 +12,7 @@ SOURCES = {
     FAR: 'patch("keeper.plan.choose")',
     NEAR: 'from keeper.fees import TABLE\nimport_module(f"keeper.commands.{name}")',
     WHOLE: "import keeper.plan, tests.support.page",
-    "tests/support/page.py": "import tests.support.browser",
+    "tests/support/page.py": "import tests.support.pages.browser",
     "keeper/commands/pay.py": "",
 }
 

@@ -13,7 +13,7 @@ import pytest
 from keeper.chain.light_client.ssz import decode_update
 from keeper.common.reasons import Reason
 from tests.support.cached_packages import installed
-from tests.support.light_client import SIZE, BeaconEnv
+from tests.support.chains.light_client import SIZE, BeaconEnv
 from tests.support.shared_data import ROOT
 
 PACKAGES = ("eth-consensus-specs==1.7.0a13", "ckzg==2.1.8")
@@ -32,7 +32,7 @@ def oracle() -> Path:
 
 def _spec_results(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
     done = subprocess.run(
-        [sys.executable, "-S", "-P", str(ROOT / "tests" / "support" / "light_client_spec.py")],
+        [sys.executable, "-S", "-P", str(ROOT / "tests/support/chains/light_client_spec.py")],
         env=os.environ | {"PYTHONPATH": str(oracle)},
         input=json.dumps(job),
         capture_output=True,

@@ -17,7 +17,7 @@ from keeper.chain.light_client.ssz import (
 from keeper.chain.light_client.trust import TrustStore, from_bootstrap
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
-from tests.support.light_client import SIZE, Case, decode_optimistic_update, from_hex
+from tests.support.chains.light_client import SIZE, Case, decode_optimistic_update, from_hex
 from tests.support.shared_data import shared_path
 
 ELECTRA = ("advance_finality_without_sync_committee", "light_client_sync")

@@ -19,7 +19,7 @@ from keeper.venues.morpho_blue.section import MorphoSection, parse
 from tests.support.blocks import in_background
 from tests.support.contracts import NETWORK, Reverted
 from tests.support.guard.order_chain import CHAIN, FALLEN, KEEPER, PRICE
-from tests.support.standby import StandbyChain
+from tests.support.guard.standby import StandbyChain
 
 
 class Node:

@@ -12,8 +12,8 @@ from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import RULE_SET
 from tests.support.contracts import NETWORK, keep_root
 from tests.support.guard.order_chain import ADMIN, CHAIN, DAY, HOSTILE, KEEPER, OWNER, STRANGER
+from tests.support.guard.standby import StandbyChain, refused
 from tests.support.protocols.lending import USD
-from tests.support.standby import StandbyChain, refused
 
 
 @pytest.fixture

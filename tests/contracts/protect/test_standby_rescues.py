@@ -9,8 +9,8 @@ from keeper.contracts.standby import FILL_GAS, REQUEST_LIFE_S, StandbyProgress
 from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.contracts import NETWORK
 from tests.support.guard.order_chain import ADMIN, BYSTANDER, HOSTILE, KEEPER, OWNER, STRANGER
+from tests.support.guard.standby import StandbyChain, refused
 from tests.support.protocols.lending import ETHER, USD
-from tests.support.standby import StandbyChain, refused
 
 VENUES = pytest.mark.parametrize("venue", ["aave", "morpho"])
 MARKET = "(address,address,address,address,uint256)"

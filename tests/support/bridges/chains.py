@@ -55,8 +55,7 @@ from tests.support.bridges import ccip_contracts
 from tests.support.bridges import hyperlane as hyperlane_contracts
 from tests.support.bridges.across import spoke
 from tests.support.bridges.hyperlane import Site
-from tests.support.policies.contracts import EvmHarness
-from tests.support.trader_chains import (
+from tests.support.chains.trader_chains import (
     HUB,
     KEY,
     OTHER_VENUE,
@@ -66,6 +65,7 @@ from tests.support.trader_chains import (
     deploy_network,
     reverting,
 )
+from tests.support.policies.contracts import EvmHarness
 
 ROLLUP, OTHER_ROLLUP, ETHEREUM = CHAINS = HUB, VENUE, OTHER_VENUE
 ETHER_UUSD, FINALITY_S = USD, 960

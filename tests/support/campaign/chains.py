@@ -24,6 +24,7 @@ from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.reports.events import REPORTED_TOPICS, RecentEvents
 from keeper.transactions.calls import contract_address
 from tests.support.campaign.committee import SoloCommittee
+from tests.support.chains.revm_chain import Swift
 from tests.support.contracts import (
     BREAKER_STEPS,
     BTC_USD,
@@ -35,8 +36,7 @@ from tests.support.contracts import (
     ZERO,
     account_id,
 )
-from tests.support.released_contracts import COMMITS
-from tests.support.revm_chain import Swift
+from tests.support.releases.released_contracts import COMMITS
 
 START, HOUR = 1_700_000_000, 3_600
 CAP = 20_000 * USD

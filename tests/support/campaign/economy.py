@@ -47,8 +47,8 @@ from keeper.snapshot.older_venues.lagging_feeds import is_near
 from tests.support.campaign.chains import FEEDS, HOUR, USDC, Chain, Terms, deploy
 from tests.support.campaign.committee import FOUNDERS
 from tests.support.campaign.network import ModelledNetwork
+from tests.support.chains.revm_chain import Swift
 from tests.support.contracts import BTC_USD, E8, ETH_USD, NETWORK, USD, Reverted
-from tests.support.revm_chain import Swift
 
 HUB, SMALL, LARGE = CHAINS = range(3)
 SLOW_S, FAST_S = 960, 2

@@ -23,8 +23,8 @@ from keeper.settings.parameters import Parameters
 from tests.support.campaign.chains import HOUR, Terms
 from tests.support.campaign.economy import DEPLOYED, HUB, LARGE, played_once
 from tests.support.campaign.feeds import FeedEconomy
+from tests.support.chains.revm_chain import Swift
 from tests.support.contracts import E8, ETH_USD, ETHER, USD
-from tests.support.revm_chain import Swift
 
 WETH = symbol("WETH")
 VENUE_FEED = LARGE, ETH_USD

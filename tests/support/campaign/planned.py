@@ -25,8 +25,8 @@ from keeper.settings.network import ChainSpec, Feed
 from keeper.settings.parameters import Parameters
 from tests.support.campaign.chains import HOUR, USDC, WETH, Terms
 from tests.support.campaign.economy import DEPLOYED, HUB, LARGE, SLOW_S, SMALL, Economy
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.contracts import E8, ETH_USD, ETHER, USD
-from tests.support.finality_steps import ETHEREUM_STEPS
 
 FIRST_PRICE = 3_000
 PUBLIC_CHAINS = (ChainId(1), ChainId(42161), ChainId(8453))

@@ -22,9 +22,9 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.network.deploy.contract_calls import transaction
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
 from p2p.frost.keys import KeyShare
-from tests.support.clusters import start_all
 from tests.support.committee_lives.previous_release import previous_command, previous_nodes
 from tests.support.faults import clock
+from tests.support.scenarios.clusters import start_all
 from tests.support.virtual_devnet.keepers import running_home
 from tests.support.virtual_devnet.planned import HUB, VENUE, run_planned
 from tests.support.wind_down.network import WindDownNetwork

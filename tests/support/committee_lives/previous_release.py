@@ -19,7 +19,7 @@ from unittest.mock import patch
 import typer
 
 from keeper.node import supervisor
-from tests.support.checkouts import checkout
+from tests.support.releases.checkouts import checkout
 
 REVISION = "cbb8971969ade62bc1ab70601287ac4b116c2b62"
 _SUFFIX = "_0_7_0"

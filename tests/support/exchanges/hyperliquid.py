@@ -11,7 +11,7 @@ from keeper.common.reasons import Reason
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.web.transport import HttpRequest, HttpResponse
-from tests.support.transport import json_response
+from tests.support.servers.transport import json_response
 
 EPOCH = 1_800_000_000
 LATENCY_S = 0.1

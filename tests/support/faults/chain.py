@@ -27,10 +27,10 @@ from keeper.common.crypto.ecdsa import signer_of
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.devnet import chains
+from tests.support.chains.finality_steps import FinalitySteps
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import AnvilClient, NodeError, encode_call, result_of
 from tests.support.faults.forks import PROCESS
-from tests.support.finality_steps import FinalitySteps
 
 Hex = bytes | str | None
 """An address or data, as bytes or in hex. `ChainSpec.contract` can also return None."""

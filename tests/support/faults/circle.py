@@ -16,7 +16,7 @@ from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
 from keeper.bridges.cctp.message import decode
 from keeper.common.abi import decode_output
 from keeper.devnet.services.cctp_attester import FEE_PPM, CctpAttester, nonce_of
-from tests.support.base_arbitrum_chains import ATTESTER, BASE, MESSENGER, Stage
+from tests.support.chains.base_arbitrum_chains import ATTESTER, BASE, MESSENGER, Stage
 from tests.support.faults import clock
 from tests.support.faults.chain import WorldChain
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply

@@ -11,11 +11,11 @@ from typing import Any
 import trio
 from eth_account import Account
 
-from tests.support.browser_wallet import signer
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import NodeError
 from tests.support.faults.chain import GWEI, SignedTransaction, WorldChain
 from tests.support.faults.transport import Network
+from tests.support.pages.browser_wallet import signer
 
 CONFIRM_S = 8.0
 """A Safe's other owners confirm a transaction after this time."""

@@ -20,11 +20,11 @@ from keeper.node.income.ledger import IncomeLedger
 from keeper.settings import config
 from keeper.settings.sections import RoutingLimits
 from policies.records.income import IncomeKind
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.faults import clock
 from tests.support.filler_lives.plan import Fault, FaultKind, Plan
 from tests.support.filler_lives.transfers import Transfer, transfers_of
 from tests.support.filler_lives.world import CHAINS, World
-from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.virtual_devnet.planned import USD
 
 GOAL_S = 600

@@ -6,8 +6,8 @@ from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
 from keeper.chain.evm.codec import to_hex
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
 from tests.support.filler_lives.world import CHAINS, World
-from tests.support.finality_steps import ETHEREUM_STEPS
 
 _AMOUNT = slice(64 + 148 + 68, 64 + 148 + 100)
 """In the data of `MessageSent`, after the ABI's offset and length and the message's header."""

@@ -24,8 +24,8 @@ from keeper.network.duties.due_calls.call import first_for
 from keeper.transactions.request import Status, TaskOutcome
 from tests.support.campaign.economy import LARGE
 from tests.support.campaign.quoted_economy import QuotedEconomy
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.contracts import E8, ETH_USD, USD, Reverted, account_id
-from tests.support.due_calls import StubChain, run_member
 
 SIDE_USD, MOVE = 2_000_000, 0.01
 """The value of the longs and that of the shorts, and the rise of ether while they wait."""

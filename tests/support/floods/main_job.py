@@ -13,10 +13,10 @@ from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, Trader, TraderActions, make_traders
 from keeper.transactions.calls import BatchCall
-from tests.support.clusters import devnet
 from tests.support.floods.accounts import PRICE_E8, SAFE_PPM, Accounts
 from tests.support.floods.outsider import FIRST_EMPTY, FIRST_FUNDED, ChainFlood, dust_closes
 from tests.support.floods.peers import replay_gossip
+from tests.support.scenarios.clusters import devnet
 
 CROWD, REQUESTS = 360, 1_000
 """The accounts with dust orders, and the requests for credit in each wave."""

@@ -19,11 +19,11 @@ from keeper.devnet.scenarios.liquidation import all_sealed, until
 from keeper.devnet.traders import GAS, USD, Trader, TraderActions
 from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.transactions.calls import BatchCall
-from tests.support.clusters import start_all
 from tests.support.faults import clock
 from tests.support.floods.accounts import MARKET, PRICE_E8, Accounts
 from tests.support.floods.outsider import FIRST_FUNDED
 from tests.support.floods.world import BLOCK_S
+from tests.support.scenarios.clusters import start_all
 
 ORDER_USD, SPLIT, DUST = 2_000_000, 1_000, 10_000
 STOPS, STOP_USD, QUEUES, QUEUED_USD, PAID_LEAD_S = 2_000, 360, 1_000, 11, 6

@@ -15,9 +15,9 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.decision_fields import QuoteFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.quotes.rule import QUOTE_KIND
-from tests.support.clusters import add_keeper, kill_all, start_all
 from tests.support.floods.accounts import MARKET
 from tests.support.floods.order_floods import Orders
+from tests.support.scenarios.clusters import add_keeper, kill_all, start_all
 
 TRADERS, EVERY_S, ABSENCE_S = 40, 2, 150
 """A member that is absent this long cannot derive the views that it has missed."""

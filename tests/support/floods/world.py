@@ -16,7 +16,7 @@ from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.devnet.sizing import DevnetSize
 from keeper.settings.parameters import Parameters
-from tests.support.clusters import devnet
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 BLOCK_S, ROUND_S = 2, 4

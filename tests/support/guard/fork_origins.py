@@ -20,7 +20,7 @@ from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.transactions.signing.signer import unsigned_of
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from tests.support.anvil import CACHE
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.protocols.lending import ETHER, USD
 
 OWNER, DEBT, SAVINGS = 1, 60_000, 100_000

@@ -44,14 +44,14 @@ from keeper.guard.orders.typed_data import digest
 from keeper.venues.routes.port import Swap
 from tests.support.anvil import chain_of
 from tests.support.bridges.across import deploy_across, spoke
+from tests.support.chains.revm_chain import Swift, revm
+from tests.support.chains.saved_chains import SavedChain
 from tests.support.contracts import Reverted
 from tests.support.guard.orders import deploy_protect, deploy_stata, deploy_usdc
 from tests.support.protocols.aave_vault import save
 from tests.support.protocols.lending import CACHE, E8, ETHER, PRICE, USD, fetched
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.stand_in_tokens import compiled
-from tests.support.revm_chain import Swift, revm
-from tests.support.saved_chains import SavedChain
 
 CHAIN, REMOTE, REMOTE_DOMAIN = ChainId(31545), ChainId(31546), 6
 ADMIN, OWNER, KEEPER, BYSTANDER, STRANGER = range(5)

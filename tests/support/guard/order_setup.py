@@ -17,8 +17,8 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.guard.setup.signing import page_server
 from keeper.web import wallet_queue
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage
-from tests.support.browser_wallet import BrowserWallet, signer
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, Stage
+from tests.support.pages.browser_wallet import BrowserWallet, signer
 from tests.support.timeouts import fail_after
 
 

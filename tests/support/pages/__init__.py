@@ -1,1 +1,1 @@
-"""Compare what the pages show with the chains, and measure what their requests cost."""
+"""Use the pages in a browser, compare them with the chains, and measure their requests."""

@@ -19,8 +19,8 @@ from keeper.devnet import control
 from keeper.devnet.cluster import keeper_command
 from keeper.trader.client import Client
 from keeper.web.client import get_json, request_sync
-from tests.support.browser import Browser, chromium
 from tests.support.figures import at_least, at_most, figure
+from tests.support.pages.browser import Browser, chromium
 from tests.support.pages.colours import GREEN_S, seconds_of_green, until_green
 from tests.support.pages.sentences import (
     EXECUTED_FILTER,

@@ -2,7 +2,7 @@
 
 import time
 
-from tests.support.browser import POLL_S, Browser
+from tests.support.pages.browser import POLL_S, Browser
 
 GREEN_S = 5.0
 """The time in which a page must lose its green."""

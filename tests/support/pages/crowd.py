@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from keeper.common.hashing import keccak
 from keeper.network.live.history import MAX_AUCTIONS
 from keeper.network.status.snapshots import MAX_ACCOUNTS_PER_OWNER
-from tests.support.dashboard import ME, DashboardFixture
 from tests.support.figures import at_most
 from tests.support.models.clearing import NETWORK, USD, A
+from tests.support.pages.dashboard import ME, DashboardFixture
 
 ACCOUNTS, HOLD_MS, ROUNDS, VIEW_AWARDS = 20_000, 20, 5, 50
 WALLET = b"\x77" * 20

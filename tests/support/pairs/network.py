@@ -19,11 +19,11 @@ from tests.support.campaign.bitcoin import Coins
 from tests.support.campaign.chains import BIG_S, EXIT_S, HOUR, USDC, Chain, Terms, deploy
 from tests.support.campaign.committee import FOUNDERS
 from tests.support.campaign.economy import CHAINS, DEPLOYED, HUB, LARGE, SLOW_S, SMALL, Economy
+from tests.support.chains.revm_chain import Swift
 from tests.support.contracts import E8, ETH_USD, ETHER, USD
 from tests.support.pairs.rebates import RebateAuctions
 from tests.support.pairs.worlds import COLLATERAL_USD, STEP_S, Event, Start, World
-from tests.support.released_contracts import COMMITS
-from tests.support.revm_chain import Swift
+from tests.support.releases.released_contracts import COMMITS
 
 A, B = VENUES = LARGE, SMALL
 DOLLAR, WETH = TOKENS = "DevToken", "WETH"

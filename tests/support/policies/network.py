@@ -15,7 +15,7 @@ from keeper.devnet.drill.forks import constant_code
 from keeper.network.deploy.contracts import NewMarket
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.calls import BatchCall
-from tests.support.trader_chains import deploy_contracts
+from tests.support.chains.trader_chains import deploy_contracts
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
 NETWORK = keccak(b"drill test")

@@ -14,7 +14,7 @@ from keeper.devnet.protocols.aave import Aave, deploy_aave
 from keeper.devnet.protocols.uniswap import Uniswap, deploy_uniswap
 from tests.support.anvil import CACHE as DEVNET_CACHE
 from tests.support.anvil import chain_of
-from tests.support.saved_chains import deployed_chain
+from tests.support.chains.saved_chains import deployed_chain
 
 CACHE = DEVNET_CACHE / "npm"
 USD, ETHER, E8 = 10**6, 10**18, 10**8

@@ -46,7 +46,7 @@ from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chai
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_address
 from keeper.network.deploy.contract_calls import transaction
-from tests.support.clusters import add_keeper
+from tests.support.scenarios.clusters import add_keeper
 
 DEPOSIT = 200 * UNITS_PER_COIN
 LEVERAGE_PPM = 5_000_000

@@ -63,7 +63,7 @@ from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from tests.support.clusters import kill_all
+from tests.support.scenarios.clusters import kill_all
 from tests.support.scenarios.events import read_all_events
 from tests.support.scenarios.flow_actors import GAS_LIMIT, FlowActors, Party
 from tests.support.scenarios.flows_report import (

@@ -18,7 +18,7 @@ from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, tak
 from keeper.devnet.scenarios.report import unhealthy
 from keeper.devnet.traders import HIGH_LEVERAGE_PPM, USD, TraderActions, make_trader
 from p2p.consensus.quorum import quorum
-from tests.support.clusters import kill_all, start_all
+from tests.support.scenarios.clusters import kill_all, start_all
 from tests.support.scenarios.events import read_all_events
 
 DEPOSIT, LEVERAGE_PPM, SHOCK_PPM = 5_000 * USD, max(HIGH_LEVERAGE_PPM), -120_000

@@ -27,11 +27,11 @@ from keeper.devnet.nodes.geth import GAS_LIMIT
 from keeper.devnet.protocols import multicall
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction, unsigned_of
+from tests.support.chains.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import NodeError, encode_call, result_of
 from tests.support.faults.chain import ChainRules, WorldChain
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
-from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 
 SEPOLIA, BASE, ARBITRUM = map(ChainId, (11_155_111, 84_532, 421_614))
 BURNER = b"\xfe" * 20

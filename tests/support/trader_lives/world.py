@@ -25,10 +25,10 @@ from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.cluster import KeeperProcess
 from keeper.settings.keys import address_of
 from keeper.web.client import get_json
+from tests.support.chains.finality_steps import ETHEREUM_STEPS
+from tests.support.chains.trader_chains import deploying_version
 from tests.support.faults import clock
 from tests.support.faults.chain import ChainRules
-from tests.support.finality_steps import ETHEREUM_STEPS
-from tests.support.trader_chains import deploying_version
 from tests.support.trader_lives.bitcoin import LazyDaemon
 from tests.support.trader_lives.feeds import MAX_DELAY_S, Feed
 from tests.support.trader_lives.keeper_urls import KeeperUrl

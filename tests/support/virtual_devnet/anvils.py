@@ -18,10 +18,10 @@ from unittest.mock import patch
 import trio
 
 from keeper.chain.simulated import PRUNED_STATE
+from tests.support.chains.finality_steps import FinalitySteps
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.faults.transport import Connection, HttpReply, HttpRequest, json_reply
-from tests.support.finality_steps import FinalitySteps
 
 LATENCY_S = 0.001
 """A loop that asks without a pause would otherwise stop the clock."""

@@ -28,8 +28,8 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from keeper.devnet.traders import USD, Trader, TraderActions, venue_chain
 from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in
-from tests.support.clusters import devnet, start_all
 from tests.support.figures import figure
+from tests.support.scenarios.clusters import devnet, start_all
 from tests.support.virtual_devnet.joiner import STATUS_POLL_S
 from tests.support.virtual_devnet.rig import scratch_folder, virtual_keepers
 

@@ -26,8 +26,8 @@ from keeper.network.runners.filling import deliveries
 from keeper.node.income.ledger import IncomeLedger
 from keeper.web.client import get_json
 from policies.records.income import IncomeKind
-from tests.support.clusters import devnet
 from tests.support.faults.anvil_client import AnvilClient
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet.incidents import revert
 from tests.support.virtual_devnet.rig import virtual_keepers
 

@@ -31,8 +31,8 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.fees import FeeOffer
-from tests.support.clusters import devnet
-from tests.support.geth import FINALITY_S
+from tests.support.chains.geth import FINALITY_S
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 BURN = BatchCall(None, b"\xfe", gas=geth.GAS_LIMIT // 4)

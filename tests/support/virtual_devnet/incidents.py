@@ -30,8 +30,8 @@ from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.epoch.resume_request import OPTION
 from keeper.node import backup
 from p2p.consensus.quorum import quorum
-from tests.support.clusters import devnet, kill_all, start_all
 from tests.support.faults.anvil_client import AnvilClient, NodeError
+from tests.support.scenarios.clusters import devnet, kill_all, start_all
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 

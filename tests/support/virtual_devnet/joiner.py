@@ -26,9 +26,9 @@ from keeper.devnet.scenarios.arena.market import PriceReplay
 from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in
-from tests.support.clusters import add_keeper, devnet
+from tests.support.chains.finality_steps import FinalitySteps
 from tests.support.figures import figure
-from tests.support.finality_steps import FinalitySteps
+from tests.support.scenarios.clusters import add_keeper, devnet
 from tests.support.virtual_devnet.distance import distant_node
 from tests.support.virtual_devnet.rig import virtual_keepers
 

@@ -41,9 +41,9 @@ from keeper.devnet.sizing import SPARE_ACCOUNTS
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from keeper.web.client import get_json
-from tests.support.clusters import devnet
 from tests.support.figures import at_least, at_most, figure
 from tests.support.resource_usage import progress
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 OWNER = b"\x11" * 20

@@ -31,13 +31,13 @@ from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from tests.support.anvil import pinned_anvil
-from tests.support.clusters import start_all
+from tests.support.chains.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.exchanges.memory_books import SECTION, memory_books
 from tests.support.faults import clock
 from tests.support.faults.chain import GWEI, ChainRules, WorldChain
 from tests.support.faults.services import Endpoint
-from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.in_process import keeper_requests_in_loop, output_of
+from tests.support.scenarios.clusters import start_all
 from tests.support.virtual_devnet.anvils import serve
 from tests.support.virtual_devnet.rig import scratch_folder, virtual_keepers
 

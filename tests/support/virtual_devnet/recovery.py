@@ -26,8 +26,8 @@ from keeper.devnet.launch import PASSWORD, stop_keepers
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.node import backup
 from keeper.web.client import get_json
-from tests.support.aged_network import add_views, aged_cluster
-from tests.support.clusters import add_keeper, start_all
+from tests.support.scenarios.aged_network import add_views, aged_cluster
+from tests.support.scenarios.clusters import add_keeper, start_all
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 TIMEOUT_S = 60

@@ -14,9 +14,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 from policies.sandbox.discovery import isolation
+from tests.support.chains.finality_steps import FinalitySteps
 from tests.support.faults import clock
 from tests.support.faults.inline_policy import inline_policies, instant_policies
-from tests.support.finality_steps import FinalitySteps
 from tests.support.virtual_devnet.anvils import LATENCY_S, virtual_anvils
 from tests.support.virtual_devnet.geths import virtual_geths
 from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes

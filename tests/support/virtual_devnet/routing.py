@@ -19,7 +19,7 @@ from keeper.devnet.feeds import publishing_prices
 from keeper.network.deploy.contract_calls import view
 from keeper.network.status.risk import REPORT_INTERVAL_S
 from keeper.network.status.vault_balances import READ_S
-from tests.support.clusters import devnet
+from tests.support.scenarios.clusters import devnet
 from tests.support.virtual_devnet.rig import virtual_keepers
 from tests.support.virtual_devnet.routing_policy import refill_policy
 

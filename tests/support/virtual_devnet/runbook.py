@@ -1,11 +1,11 @@
-"""Play `tests.support.runbook` on virtual time."""
+"""Play `tests.support.scenarios.runbook` on virtual time."""
 
 import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
 
 
 import trio
 
-from tests.support.runbook import main
+from tests.support.scenarios.runbook import main
 from tests.support.virtual_devnet.rig import virtual_keepers
 
 if __name__ == "__main__":

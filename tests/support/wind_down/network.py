@@ -21,11 +21,11 @@ from keeper.devnet import launch
 from keeper.network.deploy.contract_calls import transaction
 from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.web.client import get_json
-from tests.support.clusters import start_all
+from tests.support.chains.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.faults import clock
-from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
 from tests.support.in_process import attempt, output_of
 from tests.support.manual import examples_of
+from tests.support.scenarios.clusters import start_all
 from tests.support.virtual_devnet.planned import (
     ADMIN,
     DECIMALS,

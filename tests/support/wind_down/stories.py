@@ -21,7 +21,7 @@ import trio
 from keeper.contracts.records.positions import SystemAccount
 from keeper.devnet import launch
 from keeper.network.epoch.resume_request import OPTION
-from tests.support.finality_steps import FinalitySteps
+from tests.support.chains.finality_steps import FinalitySteps
 from tests.support.in_process import attempt
 from tests.support.resource_usage import progress
 from tests.support.virtual_devnet.distance import distant_node

@@ -14,8 +14,8 @@ from keeper.chain.rpc import RpcError
 from keeper.chain.simulated import PRUNED_STATE
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.endpoints import check_transaction_index
-from tests.support.loopback_server import LoopbackServer, QuietHandler
-from tests.support.scripted_node import ScriptedNode
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.scripted_node import ScriptedNode
 
 INDEXING = RpcError("node", -32000, "transaction indexing is in progress")
 

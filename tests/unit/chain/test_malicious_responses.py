@@ -24,7 +24,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.transactions import fees
 from tests.support.blocks import raises_fault
-from tests.support.light_client import execution_block
+from tests.support.chains.light_client import execution_block
 
 CHAIN = ChainId(7)
 BLOCK = execution_block(5, b"\x04" * 32, 1_700_000_000)

@@ -18,7 +18,7 @@ from keeper.common.timing.clock import CLOCK
 from keeper.devnet.flaky_rpc.profile import PLANS, load
 from keeper.devnet.flaky_rpc.provider import Provider
 from tests.support.blocks import in_background
-from tests.support.stub_providers import ClockedNode, InProcess
+from tests.support.chains.stub_providers import ClockedNode, InProcess
 
 
 @pytest.fixture(autouse=True)

@@ -26,7 +26,7 @@ from keeper.common.reasons import Reason
 from keeper.common.timing.background import background_tasks
 from keeper.web.connections import request_head
 from tests.support.blocks import in_background, raises_fault
-from tests.support.stream_server import Handler, self_signed, served
+from tests.support.servers.stream_server import Handler, self_signed, served
 
 
 async def read_request(stream: trio.abc.Stream) -> Any:

@@ -8,8 +8,8 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
-from tests.support.loopback_server import LoopbackServer, QuietHandler
 from tests.support.models.clearing import NETWORK
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 BORROWER = "0x" + "12" * 20
 

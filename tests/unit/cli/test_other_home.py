@@ -14,8 +14,8 @@ from keeper.node.supervisor import locked
 from keeper.settings import config
 from keeper.settings import home as home_folder
 from p2p.frost.keyfile import TEST_KDF_COST
-from tests.support.loopback_server import LoopbackServer, QuietHandler
 from tests.support.models.clearing import NETWORK
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection
 from keeper.venues.hyperliquid.accounts import read_all
 from keeper.venues.loans.position import TokenPosition
-from tests.support import dashboard
 from tests.support.exchanges.hyperliquid import LATENCY_S, Wire
+from tests.support.pages import dashboard
 
 OWNER, SUB, AGENT = ("0x" + digits * 20 for digits in ("11", "22", "33"))
 

@@ -15,8 +15,8 @@ from keeper.node.api.objects import PolicyRow
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.state import AwardState, MissedTurns
 from keeper.snapshot.state import EMPTY_STATE
-from tests.support.dashboard import ME, DashboardFixture
 from tests.support.models.clearing import A, B
+from tests.support.pages.dashboard import ME, DashboardFixture
 from tests.unit.cli.test_operator_commands import FILE
 
 DESK = {

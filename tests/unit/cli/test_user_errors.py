@@ -27,8 +27,8 @@ from keeper.settings import config
 from keeper.settings import home as home_folder
 from keeper.settings.keys import address_of
 from p2p.frost.keyfile import TEST_KDF_COST
-from tests.support.loopback_server import LoopbackServer, QuietHandler
 from tests.support.models.clearing import NETWORK
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 URL = "http://127.0.0.1:1/key-of-a-provider"
 

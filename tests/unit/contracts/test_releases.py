@@ -15,7 +15,7 @@ from keeper.network.deploy.creation import (
 )
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from tests.support.released_contracts import released_creation, sample_code
+from tests.support.releases.released_contracts import released_creation, sample_code
 
 
 def test_immutables_do_not_matter_but_every_byte_of_code_does():

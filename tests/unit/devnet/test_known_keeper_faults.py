@@ -25,7 +25,7 @@ from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.transactions.sessions.session_sender import SessionSender
 from keeper.transactions.sessions.steps import Steps
 from keeper.transactions.signing.signer import sender_of
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 GWEI = 10**9
 SECRET = "5ecretkey"

@@ -26,7 +26,7 @@ from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import OpenTasks, Whole
 from policies.records.format import ReceiptEntry
 from tests.simulation.test_executor_senders import CHAIN, SIGNERS, rig
-from tests.support.chain_ports import ECHO, ETH
+from tests.support.chains.chain_ports import ECHO, ETH
 from tests.unit.liquidator.test_runner import ACT, CLOSE, SALE, TASK, VIEW, change
 
 

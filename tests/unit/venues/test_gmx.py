@@ -17,7 +17,7 @@ from keeper.venues.public_api import PublicApi
 from tests.support.exchanges.gmx import OUTPUTS, OWNER, oracle_answer
 from tests.support.guard.pairs import PairEnv, Venues, alerts
 from tests.support.manual_clock import TrioClock
-from tests.support.transport import json_response, replace_transport
+from tests.support.servers.transport import json_response, replace_transport
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """An owner's accounts on a keeper network, converted to dollars."""
 
 from keeper.venues import network_accounts
-from tests.support.transport import json_response, replace_transport
+from tests.support.servers.transport import json_response, replace_transport
 
 PERP = {"market": "ETH-USD", "underlying": "ETH", "kind": "perp", "decimals": 8}
 CASH = {"market": "USDC", "underlying": "USDC", "kind": "collateral", "decimals": 6}

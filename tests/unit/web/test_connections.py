@@ -11,7 +11,7 @@ from keeper.common.endpoint_url import parse
 from keeper.common.errors import RemoteFault
 from keeper.web.dial import proxy_for
 from keeper.web.remote import Remote
-from tests.support.stream_server import self_signed, served
+from tests.support.servers.stream_server import self_signed, served
 
 ANSWER = b'HTTP/1.1 200 OK\r\nContent-Length: 19\r\n\r\n{"id":1,"result":7}'
 TIMED_OUT = b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n"

@@ -27,7 +27,7 @@ from keeper.venues.routes.zerox import ZeroExRoute, ZeroExSettings
 from keeper.web.connections import WRITE_IDLE_S
 from keeper.web.remote import Remote, Service
 from tests.support.cached_packages import CCXT, installed
-from tests.support.transport import json_response, replace_transport
+from tests.support.servers.transport import json_response, replace_transport
 
 ANSWER = b'{"jsonrpc":"2.0","id":1,"result":"0x1","retCode":0}'
 CLOSE, SILENCE = object(), object()

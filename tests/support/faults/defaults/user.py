@@ -14,10 +14,10 @@ from unittest.mock import patch
 import trio
 
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT
-from tests.support.browser_wallet import signer
 from tests.support.faults.owner import Wallet
 from tests.support.faults.story import Story, invoke
 from tests.support.faults.world import World
+from tests.support.pages.browser_wallet import signer
 
 CLOSES = (
     2_746, 2_698, 2_709, 2_663, 2_636, 2_651, 2_669, 2_658, 2_637, 2_638, 2_564, 2_413, 2_520,

@@ -16,7 +16,7 @@ from keeper.devnet.protocols.uniswap import NO_DEADLINE, deploy_uniswap
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.circle import circle_of
 from tests.support.faults.lives.free_plan import FreePlanEndpoint

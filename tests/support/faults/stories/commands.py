@@ -26,7 +26,7 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.venues import gmx
 from keeper.venues.deployments import section_of
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.exchanges import gmx as stand_in_gmx
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit

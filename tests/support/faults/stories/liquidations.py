@@ -21,7 +21,7 @@ from keeper.devnet.contract_harness import MAX_UINT
 from keeper.venues import close_contract
 from keeper.venues.deployments import section_of
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.faults import node_faults
 from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import BRIEF_S, Event, Fault

@@ -17,7 +17,7 @@ from keeper.devnet.contract_harness import automining
 from keeper.devnet.protocols.aave import RATES
 from keeper.guard.orders.model import Loan
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.faults import node_faults
 from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import BRIEF_S, Event, Fault

@@ -10,8 +10,8 @@ from keeper.devnet.contract_harness import MAX_UINT, automining
 from keeper.guard.orders.model import BridgeKind, BridgeOrder, Funds, Loan, Terms
 from keeper.settings.home import write_settings
 from keeper.venues.deployments import section_of
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.bridges.across import spoke
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults.across import FILL_S, AcrossRelayer
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.relay import Relay

@@ -9,7 +9,7 @@ from keeper.guard.orders.model import ProtectionOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults import clock
 from tests.support.faults.services import Service
 from tests.support.faults.stories.owner_commands import OwnerCommands, Step

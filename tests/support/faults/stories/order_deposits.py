@@ -15,7 +15,7 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.guard.adapters.hyperliquid_deposits import ALLOWANCE_KEPT_S, QUOTE_S
 from keeper.guard.orders.calls import contract_address
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM
+from tests.support.chains.base_arbitrum_chains import ARBITRUM
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES

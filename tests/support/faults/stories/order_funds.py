@@ -27,8 +27,8 @@ from keeper.guard.orders.model import (
 from keeper.guard.orders.typed_data import typed_data
 from keeper.settings.home import write_settings
 from keeper.venues.swaps.uniswap_v4 import DEPLOYMENTS, NATIVE, TICK_SPACINGS
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.bridges.across import deploy_across
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults.across import FILL_S
 from tests.support.faults.alerted import AlertedFault, between
 from tests.support.faults.lasting import LastingFault

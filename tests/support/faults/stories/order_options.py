@@ -8,9 +8,9 @@ from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import SignedOrder
 from keeper.venues.deployments import section_of
-from tests.support.base_arbitrum_chains import BASE
-from tests.support.browser_wallet import signer
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.faults.stories.owner_commands import AAVE, OwnerCommands, Step
+from tests.support.pages.browser_wallet import signer
 from tests.support.protocols.lending import CACHE, ETHER, USD
 
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.guard.orders.model import BridgeOrder, ProtectionOrder, Source
-from tests.support.base_arbitrum_chains import ARBITRUM
+from tests.support.chains.base_arbitrum_chains import ARBITRUM
 from tests.support.faults import clock
 from tests.support.faults.services import Service
 from tests.support.faults.stories.hedges import SIZE, _kind_at_hyperliquid

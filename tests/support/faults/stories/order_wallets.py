@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults.owner import SafeWallet
 from tests.support.faults.stories.owner_commands import AAVE, OwnerCommands, Step
 from tests.support.faults.story import Truth

@@ -41,7 +41,7 @@ from keeper.guard.orders.model import (
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.faults import clock
 from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import BRIEF_S, Event, Fault

@@ -28,7 +28,7 @@ from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.store import GuardStore
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, SignedTransaction, WorldChain
 from tests.support.faults.owner import Wallet, is_mined
 from tests.support.faults.services import Service

@@ -11,7 +11,7 @@ import trio
 
 from keeper.devnet.contract_harness import ContractHarness
 from tests.support.anvil import chain_of, pinned_anvil
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import BASE_RULES
 from tests.support.faults.stories.loans import RESCUE_GAS, raw

@@ -18,7 +18,7 @@ import trio
 from keeper.common.abi import calldata
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.venues.swaps.uniswap_v4 import DEPLOYMENTS, NATIVE, TICK_SPACINGS
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import SignedTransaction, WorldChain

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from keeper.venues.loans import repay_helper
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.faults.stories.loans import LocalRescue
 from tests.support.faults.stories.morpho_orders import MorphoLoans
 from tests.support.faults.story import Truth

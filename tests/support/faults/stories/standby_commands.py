@@ -35,7 +35,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.queries.objects import KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader.connection.session import hex_of
 from tests.support.anvil import chain_of, pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
+from tests.support.chains.trader_chains import HUB, VENUE, deploy_network
 from tests.support.contracts import NETWORK, voted
 from tests.support.faults import clock
 from tests.support.faults.catalog import ANY
@@ -48,7 +49,6 @@ from tests.support.in_process import run_client, todays_program
 from tests.support.protocols.aave_vault import deploy_stata, save
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
-from tests.support.trader_chains import HUB, VENUE, deploy_network
 
 REPEAT_S = 30.0
 FINAL_S = 7

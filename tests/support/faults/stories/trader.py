@@ -18,11 +18,11 @@ from keeper.trader import Client, RefusedError
 from keeper.trader.connection.session import hex_of
 from keeper.trader.intents.intent import TraderIntent
 from tests.support.anvil import chain_of, pinned_anvil
+from tests.support.chains.trader_chains import HUB, KEY, USD, VENUE, deploy_network
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 from tests.support.in_process import run_client
-from tests.support.trader_chains import HUB, KEY, USD, VENUE, deploy_network
 
 DEPOSIT, DELIVERY = 6_000, 3_000
 """Dollars, of the 10,000 in the wallet."""

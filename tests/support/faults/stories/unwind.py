@@ -9,7 +9,7 @@ from eth_account.messages import encode_typed_data
 from keeper.devnet.contract_harness import MAX_UINT, Contract
 from keeper.devnet.protocols.uniswap import NO_DEADLINE, Uniswap, deploy_uniswap
 from keeper.venues.deployments import section_of
-from tests.support.base_arbitrum_chains import BASE
+from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.faults.stories.loans import (
     CALM_PRICE,
     COLLATERAL,

@@ -19,7 +19,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.settings.network import ChainSpec
-from tests.support.light_client import execution_block
+from tests.support.chains.light_client import execution_block
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -11,7 +11,7 @@ from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request
 from keeper.common.units import ChainId
-from tests.support.light_client import execution_block, from_hex
+from tests.support.chains.light_client import execution_block, from_hex
 
 CHAIN, SPACING_S, HOUR = ChainId(7), 10, 360
 

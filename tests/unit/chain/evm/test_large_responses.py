@@ -13,7 +13,7 @@ from keeper.chain.rpc import Request, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from tests.support.light_client import execution_block, from_hex
+from tests.support.chains.light_client import execution_block, from_hex
 
 CHAIN, VAULT, BLOCKS = ChainId(7), b"\xaa" * 20, 70
 

@@ -17,7 +17,7 @@ from keeper.chain.rpc import Request, RpcError
 from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.settings.network import ChainSpec
-from tests.support.light_client import execution_block
+from tests.support.chains.light_client import execution_block
 
 CHAIN, BLOCKS, SPAN, REFUSED_EVERY = ChainId(7), 500_000, 1_000, 300
 VAULT, TOPIC = b"\xaa" * 20, b"\x07" * 32

@@ -19,7 +19,7 @@ from keeper.chain.light_client.ssz import (
 )
 from keeper.chain.light_client.trust import from_bootstrap
 from keeper.common.reasons import Reason
-from tests.support.light_client import SIZE, BeaconEnv, decode_optimistic_update
+from tests.support.chains.light_client import SIZE, BeaconEnv, decode_optimistic_update
 
 
 @pytest.fixture

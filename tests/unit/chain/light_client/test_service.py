@@ -14,7 +14,7 @@ from keeper.chain.light_client.trust import TrustedState, TrustStore
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
-from tests.support.light_client import CHAIN, BeaconEnv
+from tests.support.chains.light_client import CHAIN, BeaconEnv
 
 
 def _service(

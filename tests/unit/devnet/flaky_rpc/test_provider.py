@@ -15,7 +15,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.flaky_rpc.profile import MAINNET, load, load_profiles
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.devnet.flaky_rpc.socket import serve_socket
-from tests.support.light_client import execution_block
+from tests.support.chains.light_client import execution_block
 
 
 class Node:

@@ -7,7 +7,7 @@ import pytest
 from keeper.common.errors import UnreachableError
 from keeper.devnet.protocols import npm_registry
 from keeper.devnet.protocols.npm_registry import fetch_archive
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 ARCHIVE = "/@tools/anvil/-/anvil-1.7.1.tgz"
 

@@ -15,7 +15,7 @@ from keeper.node.monitoring.conditions import alerts_of
 from keeper.web.transport import HttpResponse
 from tests.support.exchanges.hyperliquid import now
 from tests.support.guard.pairs import SHORT, PairEnv, alerts
-from tests.support.transport import path_of, replace_transport
+from tests.support.servers.transport import path_of, replace_transport
 
 
 class Lighter(PairEnv):

@@ -7,7 +7,7 @@ from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault
 from keeper.transactions.sessions.session import open_session
 from keeper.venues.loans.search import logs_about
-from tests.support.scripted_node import ScriptedNode
+from tests.support.servers.scripted_node import ScriptedNode
 
 UNKNOWN = RpcError("node", -1, "E4012")
 

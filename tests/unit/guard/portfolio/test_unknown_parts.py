@@ -17,7 +17,7 @@ from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.margin_account import ZERO, MarginAccount
 from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
-from tests.support.transport import json_response
+from tests.support.servers.transport import json_response
 
 OWNER = "0x" + "11" * 20
 

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.chain import trio_web3
 from keeper.network.deploy.block_timing import _read_feeds, _reports_block_hashes
-from tests.support.block_history import HISTORY
+from tests.support.chains.block_history import HISTORY
 
 ARB_SYS, HASH, FEED = f"0x{100:040x}", b"\7" * 32, b"\2" * 20
 

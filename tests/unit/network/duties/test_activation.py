@@ -14,7 +14,7 @@ from keeper.network.duties.due_calls.upkeep import may_begin, upkeep_calls
 from keeper.snapshot.committee.rotation import NAME, Rotation
 from keeper.snapshot.derive import genesis
 from p2p.types import Member
-from tests.support.due_calls import StubChain, run_member
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.models.clearing import FIRST_NETWORK, NETWORK, A, B, ClearingEnv, address
 
 EPOCH, READY_AT, KEY = 2, 50, 7

@@ -13,7 +13,7 @@ from keeper.contracts.records.vault import DEPOSITED_TOPIC, WITHDRAW_REQUESTED_T
 from keeper.network.duties.head_logs import MAX_AGE_S, HeadLogs
 from keeper.network.status.report_checks import head_logs_condition
 from keeper.settings.network import ChainSpec, Token
-from tests.support.due_calls import StubChain, StubWatcher
+from tests.support.chains.due_calls import StubChain, StubWatcher
 
 VAULT, TOKEN, ACCOUNT = b"v" * 20, b"t" * 20, b"a" * 32
 SPEC = ChainSpec(StubChain.id, (("Vault", VAULT),), (Token(b"USDC", TOKEN, 6),))

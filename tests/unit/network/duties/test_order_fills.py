@@ -21,7 +21,7 @@ from keeper.network.duties.head_logs import ACTIVE_S, IDLE_CHECK_S
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from tests.support.blocks import in_background
-from tests.support.due_calls import StubChain, run_member
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.models.snapshots import setting
 
 CHAIN, VENUE, FEE = ChainId(7), b"\x07" * 20, 100_000

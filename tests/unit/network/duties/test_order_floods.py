@@ -19,7 +19,7 @@ from keeper.network.duties.head_logs import IN_USE_S
 from keeper.node.monitoring import overdue
 from keeper.node.monitoring.kinds import ALERT_KINDS
 from tests.support.blocks import in_background
-from tests.support.due_calls import StubWatcher, run_member
+from tests.support.chains.due_calls import StubWatcher, run_member
 from tests.support.models.quotes import terms_of
 from tests.unit.network.duties.test_trigger_duty import (
     ETH_USD,

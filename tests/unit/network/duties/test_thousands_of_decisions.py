@@ -25,8 +25,8 @@ from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.request import Status, TaskOutcome
+from tests.support.chains.leaf_logs import LeafLogs
 from tests.support.consensus.memory_log import MemoryLog
-from tests.support.leaf_logs import LeafLogs
 from tests.support.models.snapshots import CHAIN, SPEC, VAULT, setting
 
 HALTED, ME, WINNER = CHAIN + 1, b"m" * 20, b"w" * 20

@@ -26,7 +26,7 @@ from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import genesis
 from keeper.transactions.profiles import UNPRICED_WEI
 from keeper.transactions.request import Mode, Status, TaskOutcome
-from tests.support.due_calls import StubChain, run_member
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.models.clearing import ClearingEnv
 
 ETH_USD = symbol("ETH-USD")

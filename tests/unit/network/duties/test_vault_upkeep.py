@@ -24,7 +24,7 @@ from keeper.snapshot.clearing.veto import _CODEC
 from keeper.snapshot.committee.governance import STATE_KEY, GovernanceState
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import genesis
-from tests.support.due_calls import StubChain, run_member
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.models.clearing import NETWORK, USD, USDC, A, B, ClearingEnv, address
 
 READY, VAULT = 1_000, address(A, "Vault")

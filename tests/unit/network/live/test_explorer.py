@@ -13,8 +13,8 @@ from keeper.network.live.history import AuctionHistory
 from keeper.node.income.ledger import native_cost
 from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.income import Booked, IncomeKind
-from tests.support.dashboard import KEEPERS, ME, DashboardFixture, transaction_in
 from tests.support.models.clearing import ETH, INSURANCE, NETWORK, UNIT, USD, A, B, trader
+from tests.support.pages.dashboard import KEEPERS, ME, DashboardFixture, transaction_in
 
 RIVAL, WALLET = KEEPERS[1], b"\x77" * 20
 

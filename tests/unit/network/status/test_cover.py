@@ -4,8 +4,8 @@ import pytest
 
 from keeper.common.condition import State
 from keeper.network.status.cover import CoverReport
-from tests.support.dashboard import DashboardFixture
 from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, B, trader
+from tests.support.pages.dashboard import DashboardFixture
 
 SMALL, LARGE, SHORT = map(trader, (1, 2, 3))
 

@@ -10,8 +10,8 @@ from keeper.margin.breaker import TripRule
 from keeper.network.status.breaker_text import RULE_NAMES, subject_text
 from p2p.types import Certificate, Kind
 from tests.support.conditions import Reports
-from tests.support.dashboard import NOW, DashboardFixture
 from tests.support.models.clearing import HOUSE, USD, B
+from tests.support.pages.dashboard import NOW, DashboardFixture
 
 AT_RISK = "3 of 4 members agree. If one more fails, consensus loses its quorum."
 

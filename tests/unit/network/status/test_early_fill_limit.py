@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 from keeper.network.runners.filling.expired import ExpiredOrders
 from keeper.network.status.network_checks import NetworkConditions
 from keeper.node.policy_runtime.control import control_of
-from tests.support.dashboard import DashboardFixture
+from tests.support.pages.dashboard import DashboardFixture
 
 
 @pytest.mark.parametrize(("limit", "warns"), [(0, True), (1, False)])

@@ -13,8 +13,8 @@ from keeper.network.status.network_checks import NetworkConditions
 from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.committee.rule_sets import MemberRuleSets
-from tests.support.dashboard import DashboardFixture
 from tests.support.manual_clock import ManualClock
+from tests.support.pages.dashboard import DashboardFixture
 
 
 def problems(reporter):

@@ -28,8 +28,8 @@ from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.member import ChosenReport
 from keeper.snapshot.state import OutdatedError
 from tests.support.conditions import alerts
-from tests.support.dashboard import DashboardFixture
 from tests.support.models.clearing import NETWORK, A
+from tests.support.pages.dashboard import DashboardFixture
 
 
 def kinds(page: DashboardFixture, seconds: float) -> set[str]:

@@ -12,7 +12,7 @@ from keeper.contracts.releases import CHANGED_SINCE_6, artifact_name
 from keeper.network.verify.founder import shared_pools
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from tests.support.released_contracts import released_creation
+from tests.support.releases.released_contracts import released_creation
 
 CHAIN = ChainSpec(
     1, tuple((name, name[0].encode() * 20) for name in ("Bonds", "Committee", "Perps"))

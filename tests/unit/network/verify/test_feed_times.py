@@ -9,7 +9,7 @@ from keeper.common.units import symbol
 from keeper.contracts import artifact
 from keeper.network.deploy.block_timing import ROUND_TYPES, BlockTiming
 from keeper.network.verify import risks
-from tests.support.released_contracts import sample_code
+from tests.support.releases.released_contracts import sample_code
 
 FEED, PHASE = b"\2" * 20, 3 << 64
 

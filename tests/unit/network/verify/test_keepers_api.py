@@ -10,7 +10,7 @@ from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify.keepers_api import API_ROW, api_rows
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 NETWORK = b"\x07" * 32
 

@@ -30,8 +30,8 @@ from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import TEST_KDF_COST
-from tests.support.light_client import execution_block
-from tests.support.released_contracts import sample_code
+from tests.support.chains.light_client import execution_block
+from tests.support.releases.released_contracts import sample_code
 from tests.support.shared_data import shared_path
 
 A = ChainId(31501)

@@ -15,7 +15,7 @@ from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.light_clients import check_gloas, check_trust
 from keeper.settings.sections import LightClientConfig
 from keeper.web.server import Response, Server
-from tests.support.light_client import BeaconEnv
+from tests.support.chains.light_client import BeaconEnv
 
 VERSION, NEVER = "0x0700000a", str(2**64 - 1)
 

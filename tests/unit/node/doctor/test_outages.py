@@ -8,7 +8,7 @@ from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.outages import CheckedEndpoint
 from keeper.transactions.sessions.session import Session
-from tests.support.scripted_node import ScriptedNode
+from tests.support.servers.scripted_node import ScriptedNode
 
 DOWN, UNKNOWN = HttpStatusError("node", 503), RpcError("node", -1, "E4012")
 HEAD, READ = ("eth_getBlockByNumber", ("latest", False)), ("eth_call", ({}, "latest"))

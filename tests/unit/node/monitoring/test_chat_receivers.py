@@ -11,7 +11,7 @@ import pytest
 import requests
 
 from keeper.node.monitoring import notifier
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 pytestmark = pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
 RECEIVERS = {

@@ -29,8 +29,8 @@ from keeper.venues.deployments import section_of
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.conditions import Reports
 from tests.support.models.clearing import NETWORK, A, B
+from tests.support.servers.transport import json_response, replace_transport
 from tests.support.shared_data import ROOT
-from tests.support.transport import json_response, replace_transport
 
 RELEASED_REASONS = {
     "chain", "chain_behind", "component", "database", "disk", "duty", "duty_late", "gas", "guard",

@@ -8,7 +8,7 @@ import trio
 from keeper.node.api.status import Health
 from keeper.node.monitoring import heartbeat
 from tests.support.conditions import alerts
-from tests.support.transport import json_response, replace_transport
+from tests.support.servers.transport import json_response, replace_transport
 
 
 @pytest.mark.parametrize(

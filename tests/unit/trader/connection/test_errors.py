@@ -4,7 +4,7 @@ import pytest
 
 from keeper.contracts import artifact
 from keeper.trader.connection.errors import refusal
-from tests.support.released_contracts import released_creation
+from tests.support.releases.released_contracts import released_creation
 
 REWORDED = [
     ("perps: the price is yet to come", "perps: price not yet available"),

@@ -20,7 +20,7 @@ from keeper.snapshot.decisions import CutBlock
 from keeper.trader import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.trader.connection.session import Connection
 from keeper.transactions.sessions.session import open_session, read_chain
-from tests.support.stub_providers import ClockedNode
+from tests.support.chains.stub_providers import ClockedNode
 
 
 class RefusingNode(ClockedNode):

@@ -10,7 +10,7 @@ from keeper.chain.rpc import HttpStatusError, RpcError, unreachable
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.transactions.sessions.session import open_session
 from keeper.transactions.sessions.steps import BUDGET_S
-from tests.support.scripted_node import SILENT, ScriptedNode
+from tests.support.servers.scripted_node import SILENT, ScriptedNode
 
 DOWN, UNKNOWN = HttpStatusError("node", 503), RpcError("node", -1, "E4012")
 NO_CONNECTION = unreachable("node", "connection refused")

@@ -21,9 +21,9 @@ from keeper.transactions.signing import web3signer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from keeper.transactions.signing.web3signer import CURVE_ORDER, NotSigned, RemoteSigner, tls_of
 from keeper.web.remote import Service
-from tests.support.stream_server import self_signed
-from tests.support.transport import json_response, replace_transport
-from tests.support.web3signer import Web3Signer
+from tests.support.servers.stream_server import self_signed
+from tests.support.servers.transport import json_response, replace_transport
+from tests.support.servers.web3signer import Web3Signer
 
 SECRET, OTHER = b"\x07" * 32, b"\x08" * 32
 ME = address_of(SECRET)

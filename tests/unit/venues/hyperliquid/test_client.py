@@ -8,7 +8,7 @@ import trio
 from keeper.venues.hyperliquid.accounts import UNIFIED, UserState, spot_account, spot_prices
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.hyperliquid.markets import PerpMarkets, markets_of
-from tests.support.transport import json_response
+from tests.support.servers.transport import json_response
 
 SPOT_META = {
     "tokens": [{"index": 7, "szDecimals": 2}],

@@ -27,7 +27,7 @@ from tests.support.protocols.stub_lenders import (
     StubChain,
     StubUniswap,
 )
-from tests.support.transport import json_response, params_of, path_of, replace_transport
+from tests.support.servers.transport import json_response, params_of, path_of, replace_transport
 
 SHARE, SANDBOX = b"\x71" * 20, b"\x72" * 20
 PATH = uniswap_v3.encode_path((WETH_TOKEN, USDC_TOKEN), (500,))

@@ -11,7 +11,7 @@ from keeper.contracts.records.perps import FEED_RETIRED_S, POSITION_TOPIC
 from keeper.network.duties.due_calls.call import first_for
 from keeper.network.duties.due_calls.wind_down import MAX_LISTED, WindDowns, balanced
 from keeper.network.duties.venue_head import VenueHead
-from tests.support.due_calls import StubChain, run_member
+from tests.support.chains.due_calls import StubChain, run_member
 from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, address, trader
 
 NOW = 1_800_000_000

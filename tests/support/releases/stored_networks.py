@@ -36,7 +36,7 @@ from keeper.settings import network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.conservation import clearing_sums, violations
 from tests.support.anvil import pinned_anvil
-from tests.support.clusters import start_all
+from tests.support.scenarios.clusters import start_all
 
 PATIENCE_S = 180
 SEALED_VIEWS = 5

@@ -11,9 +11,9 @@ from keeper.devnet.contract_harness import automining
 from keeper.devnet.hyperliquid.server import serve
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
-from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
-from tests.support.browser import Browser
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.guard.order_setup import keeper
+from tests.support.pages.browser import Browser
 from tests.support.protocols.lending import CACHE, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho
 from tests.support.protocols.morpho_lists import morpho_lists

@@ -16,7 +16,7 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 
 from keeper.devnet.cluster import scaled_timeout
-from tests.support.browser import POLL_S, TIMEOUT_S, Browser
+from tests.support.pages.browser import POLL_S, TIMEOUT_S, Browser
 
 PROVIDER = """
 const waiting = new Map();

@@ -4,7 +4,7 @@ import json
 import time
 from queue import Queue
 
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 
 class Receiver(LoopbackServer):

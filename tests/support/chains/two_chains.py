@@ -52,10 +52,10 @@ from p2p.frost.signer import seal_digest
 from p2p.frost.suite import Identifier
 from p2p.types import Committee, Member, SignedObservation, block_digest
 from tests.support.anvil import chain_of
+from tests.support.chains.trader_chains import deploy_contracts
 from tests.support.contracts import compact, vote_digest
 from tests.support.signing.keys import deal, seeded
 from tests.support.timeouts import fail_after
-from tests.support.trader_chains import deploy_contracts
 
 HUB, VENUE = ChainId(31501), ChainId(31502)
 E8, USD, ETHER = 10**8, 10**6, 10**18

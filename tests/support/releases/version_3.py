@@ -20,7 +20,7 @@ from keeper.network.deploy.creation import (
 from keeper.settings.network import ChainSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall, contract_address
-from tests.support.released_contracts import released_creation
+from tests.support.releases.released_contracts import released_creation
 
 
 @dataclass(slots=True)

@@ -1,6 +1,6 @@
 """Cause each incident of docs/how-to/recover.md among four members, and run the page's commands.
 
-python -m tests.support.runbook FOLDER INCIDENT…                  real processes
+python -m tests.support.scenarios.runbook FOLDER INCIDENT…        real processes
 python -m tests.support.virtual_devnet.runbook FOLDER INCIDENT…   virtual time
 """
 
@@ -26,8 +26,8 @@ from keeper.devnet.playground import deposit_calls
 from keeper.devnet.scenarios.liquidation import cut_passed, until
 from keeper.network.deploy.contract_calls import transaction
 from keeper.web.client import get_json, request
-from tests.support.clusters import devnet, kill_all
 from tests.support.manual import examples_of
+from tests.support.scenarios.clusters import devnet, kill_all
 
 WAIT_S = 120
 GOVERNOR_ACCOUNT = 5

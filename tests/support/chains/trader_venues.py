@@ -14,7 +14,7 @@ import pytest
 
 from keeper.trader import Client
 from keeper.trader.connection import session
-from tests.support.trader_chains import (
+from tests.support.chains.trader_chains import (
     HUB,
     OTHER_VENUE,
     VENUE,

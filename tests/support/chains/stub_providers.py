@@ -8,7 +8,7 @@ import trio
 from keeper.chain import rpc
 from keeper.chain.rpc import Request
 from keeper.devnet.flaky_rpc.provider import Provider
-from tests.support.light_client import execution_block
+from tests.support.chains.light_client import execution_block
 
 
 class InProcess:

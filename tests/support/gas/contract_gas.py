@@ -21,8 +21,7 @@ from keeper.contracts import encode_call, leaves
 from keeper.contracts.order import filled_event
 from keeper.contracts.standby import StandbyTerms
 from tests.contracts.test_contracts_intents import order as intent_order
-from tests.support.amsterdam import Machine, node_process
-from tests.support.breaker_votes import by_quorum
+from tests.support.chains.breaker_votes import by_quorum
 from tests.support.contracts import (
     BREAKER_STEPS,
     BTC_USD,
@@ -59,6 +58,7 @@ from tests.support.contracts import (
     vote_quote,
     voted,
 )
+from tests.support.gas.amsterdam import Machine, node_process
 from tests.support.protocols import morpho
 
 FILLER = tuple(keccak(b"decision %d" % i) for i in range(14))
@@ -487,7 +487,7 @@ def deployment_gas() -> dict[str, tuple[int, ...]]:
     return {name: tuple(column[name] for column in columns) for name in names}
 
 
-DOCS = Path(__file__).resolve().parents[2] / "docs" / "reference/gas.md"
+DOCS = Path(__file__).resolve().parents[3] / "docs" / "reference/gas.md"
 
 
 def _section(text: str, name: str) -> slice:

@@ -32,7 +32,7 @@ from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import Final, Record, StoreLog
 from p2p.types import Certificate, Kind
 from p2p.wire import digest_of
-from tests.support.clusters import devnet
+from tests.support.scenarios.clusters import devnet
 
 ACCOUNTS = 1_000
 

@@ -25,9 +25,9 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.trader import Client
 from keeper.trader.page.server import TraderPage
-from tests.support.browser import Browser
-from tests.support.browser_wallet import page_request
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.pages.browser import Browser
+from tests.support.pages.browser_wallet import page_request
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 _TEXT = "return [...document.querySelectorAll(arguments[0])].map((node) => node.textContent).join()"
 _HAS_GREEN = """

@@ -8,7 +8,7 @@ from coincurve import PrivateKey
 from keeper.common.crypto import ecdsa
 from keeper.common.hashing import keccak
 from keeper.transactions.signing.web3signer import KEYS, SIGN
-from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 
 class Web3Signer(LoopbackServer):

@@ -12,7 +12,7 @@ from keeper.contracts.records.escrow import ZERO_ADDRESS, ZERO_WORD, Flow, FlowL
 from keeper.flows.offer_statistics import Block
 from keeper.flows.payments import payments
 from tests.support.contracts import EPOCH, NETWORK, Receipt
-from tests.support.flow_net import Net
+from tests.support.flows.net import Net
 
 
 @dataclass(frozen=True)

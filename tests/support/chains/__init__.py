@@ -1,0 +1,1 @@
+"""Chains with the network's contracts, and stand-ins for chains."""

@@ -1,0 +1,1 @@
+"""Run flows over the escrow and intents contracts, with the real rules."""

@@ -1,0 +1,1 @@
+"""Measure the gas of the contracts, at the prices of Osaka and Amsterdam."""

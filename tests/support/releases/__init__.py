@@ -1,0 +1,1 @@
+"""The code, the contracts and the stored networks of earlier releases."""

@@ -1,0 +1,1 @@
+"""Stand-ins for HTTP and for the services on loopback."""
