@@ -48,6 +48,9 @@ async def _fault(network: bytes, url: str) -> str:
             return f"{pools.origin} has no sealed snapshot, or no /pools (HTTP {pools.status})"
         if account.status != 200:
             return f"{account.origin} does not serve /account (HTTP {account.status})"
+        for path in ("/quotes", "/readyz"):
+            if (await request("GET", url, path=path, timeout_s=TIMEOUT_S)).status == 404:
+                return f"{pools.origin} does not serve {path} (HTTP 404)"
         sealed = pools.json()
     except FlowkeeperError as error:
         return str(error)

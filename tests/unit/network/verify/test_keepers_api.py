@@ -1,6 +1,7 @@
 """`verify` warns unless traders can reach two keepers, and a plan's `api` changes no digest."""
 
 import json
+import re
 import time
 from dataclasses import replace
 
@@ -10,7 +11,9 @@ from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify.keepers_api import API_ROW, api_rows
+from tests.support.manual import found_in
 from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
+from tests.support.shared_data import ROOT
 
 NETWORK = b"\x07" * 32
 
@@ -25,7 +28,7 @@ class Keepers(QuietHandler):
             "time": 0 if kind == "stale" else int(time.time()),
         }
         status = 200
-        if route == "account" and kind == "closed":
+        if kind == f"no-{route}":
             status, answer = 404, {"error": "not found"}
         body = b"<html>" if kind == "site" else json.dumps(answer).encode()
         self.reply(status, body)
@@ -38,7 +41,9 @@ class Keepers(QuietHandler):
         ("good/", "1 of 1 answer"),
         ("foreign", "no keeper of this network"),
         ("stale", "over 120 s old"),
-        ("closed", "does not serve /account"),
+        ("no-account", "does not serve /account"),
+        ("no-quotes", "does not serve /quotes"),
+        ("no-readyz", "does not serve /readyz"),
         ("site", "1 of 2 answer"),
     ],
 )
@@ -47,6 +52,13 @@ async def test_two_keepers_must_answer(second, cause):
         urls = [f"http://127.0.0.1:{server.server_port}/{kind}" for kind in ("good", second)]
         row = (await api_rows(NETWORK, urls, urls))[API_ROW]
     assert (row.startswith("WARNING"), cause in row) == (bool(cause), True)
+
+
+def test_the_manuals_proxy_publishes_every_route_that_the_client_asks():
+    sources = (path.read_text() for path in (ROOT / "keeper" / "trader").rglob("*.py"))
+    asked = {route for text in sources for route in re.findall(r'path="/(\w+)"', text)}
+    (published,) = found_in("how-to/deploy-a-network.md", r"location ~ \^/\((.*?)\)")
+    assert asked == set(published.split("|"))
 
 
 def test_a_plans_api_is_public_and_outside_its_digest(tmp_path):
