@@ -4,7 +4,7 @@
                                               ▲
                  the node's own tables ───────┘   a validator recomputes and compares bytes
 
-It has no knowledge of votes, peers or clocks. Derived states are persisted in a `Archive`,
+It has no knowledge of votes, peers or clocks. Derived states are persisted in an `Archive`,
 because the chains advance during a restart and an old block's inputs may no longer be available. A
 state that cannot be derived is listed in `missing`, so that the node fetches it from a peer. Only
 the final snapshot and later ones are in memory, because no block can extend an earlier one.

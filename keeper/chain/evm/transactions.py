@@ -1,13 +1,13 @@
 """Look up transactions by hash: their receipts, and the public keys that signed them."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from keeper.chain.endpoints import Endpoints, was_refused
-from keeper.chain.evm import codec, rlp
-from keeper.chain.evm.codec import data, quantity
+from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, result_or_raise
+from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.port import (
     Header,
     IncompleteReceipts,
@@ -15,73 +15,9 @@ from keeper.chain.port import (
 )
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Rpc
-from keeper.common.crypto.ecdsa import public_key_of
 from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-
-_LEADING_FIELDS_BY_TYPE = {
-    1: ("chainId", "nonce", "gasPrice", "gas"),
-    2: ("chainId", "nonce", "maxPriorityFeePerGas", "maxFeePerGas", "gas"),
-}
-
-
-def signer_key(transaction: Mapping[str, Any]) -> bytes | None:
-    """Return the signer's compressed public key, or None for an unsupported transaction type.
-
-        type 0   rlp(nonce, price, gas, to, value, data[, chain, 0, 0])       EIP-155
-        type 1   1 ‖ rlp(chain, nonce, price, gas, to, value, data, access)   EIP-2930
-        type 2   2 ‖ rlp(chain, nonce, tip, fee, gas, to, value, data, access)   EIP-1559
-
-    The endpoint need not be trusted, because the caller knows the address that the key must hash
-    to.
-
-    Raises:
-        ValueError: it is not a transaction in the format of `eth_getTransactionByHash`.
-    """
-    try:
-        return _signer_key(transaction)
-    except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"transaction lacks a field: {error}") from error
-
-
-def _signer_key(transaction: Mapping[str, Any]) -> bytes | None:
-    kind = quantity(transaction.get("type") or "0x0")
-    if kind == 0:
-        v = quantity(transaction["v"])
-        head = _numbers(transaction, ("nonce", "gasPrice", "gas"))
-        protected = v >= 35
-        tail = [rlp.integer((v - 35) // 2), b"", b""] if protected else []
-        parity = (v - 35) % 2 if protected else v - 27
-        signed = rlp.encode([*head, *_call(transaction), *tail])
-    elif kind in _LEADING_FIELDS_BY_TYPE:
-        access: list[rlp.Item] = [
-            [data(entry["address"], 20), [data(slot, 32) for slot in entry["storageKeys"]]]
-            for entry in transaction.get("accessList") or ()
-        ]
-        fields: list[rlp.Item] = [
-            *_numbers(transaction, _LEADING_FIELDS_BY_TYPE[kind]),
-            *_call(transaction),
-        ]
-        fields.append(access)
-        parity = quantity(transaction.get("yParity") or transaction["v"])  # `v` is deprecated
-        signed = bytes([kind]) + rlp.encode(fields)
-    else:
-        return None
-    words = [quantity(transaction[name]).to_bytes(32, "big") for name in ("r", "s")]
-    key = public_key_of(keccak(signed), b"".join(words) + bytes([27 + parity % 2]))
-    return None if key is None else key.format()
-
-
-def _numbers(transaction: Mapping[str, Any], names: tuple[str, ...]) -> list[bytes]:
-    return [rlp.integer(quantity(transaction[name])) for name in names]
-
-
-def _call(transaction: Mapping[str, Any]) -> list[bytes]:
-    to = transaction["to"]
-    value = rlp.integer(quantity(transaction["value"]))
-    return [data(to, 20) if to else b"", value, data(transaction["input"])]
 
 
 class TransactionReader:

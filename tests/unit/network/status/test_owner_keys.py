@@ -8,7 +8,7 @@ import trio
 from eth_account import Account
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.transactions import signer_key
+from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import BlockRef, Log
 from keeper.common.hashing import keccak

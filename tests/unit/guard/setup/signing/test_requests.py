@@ -13,7 +13,7 @@ from keeper.chain.port import Fees, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
 from keeper.guard.orders import reads
-from keeper.guard.orders.funding.service import CancellationWatch
+from keeper.guard.orders.funding.cancellations import CancellationWatch
 from keeper.guard.orders.model import SignedProtectOrder
 from keeper.guard.setup.signing.grant import grant_orders
 from keeper.guard.setup.signing.requests import OwnerRequests
