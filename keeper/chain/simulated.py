@@ -44,8 +44,6 @@ __all__ = ["CallFrame", "ChainState", "Contract", "Reverted", "SimulatedChain"]
 PRUNED_STATE = f"historical state {'00' * 32} is not available"
 """geth's error for a block before the `RECENT_STATES`, with zeros for the state root."""
 
-STALL_S = 20.0
-
 
 class SimulatedChain(SimulatedNode):
     """One chain in memory.
@@ -66,6 +64,7 @@ class SimulatedChain(SimulatedNode):
         *,
         balances: dict[bytes, int] | None = None,
         contracts: dict[bytes, Contract] | None = None,
+        stall_s: float = 20.0,
         window: int = RETAINED_HEADERS,
     ) -> None:
         super().__init__(chain, balances or {}, contracts or {})
@@ -73,6 +72,7 @@ class SimulatedChain(SimulatedNode):
         self.broken: RemoteFault | None = None
         """If set, every request raises this fault."""
         self.tracker = Tracker(window)
+        self._stall_s = stall_s
 
     @property
     def calls_a_day(self) -> int:
@@ -93,11 +93,11 @@ class SimulatedChain(SimulatedNode):
                 await emit(event)
             if self.tracker.head is None:
                 return
-            wait = STALL_S if self.tracker.head is not before else float("inf")
+            wait = self._stall_s if self.tracker.head is not before else float("inf")
             with trio.move_on_after(wait) as scope:
                 await head_changed.wait()
             if scope.cancelled_caught:
-                await emit(Stalled(self.id, int(STALL_S), "no new block"))
+                await emit(Stalled(self.id, int(self._stall_s), "no new block"))
                 await head_changed.wait()
 
     def _new_events(self) -> list[Event]:

@@ -52,7 +52,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         key = json.loads(await step("guard key"))
         values |= {
             "NONCE": key["nonce"],
-            "APPROVAL": stage.lending.signed(key["approval"]),
+            "APPROVAL": stage.lending.signed(key["approval"], basis_trade.GUARDED),
         }
         await step("guard key")
         for arguments, message in (
@@ -68,7 +68,8 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         narrow = await run(*shlex.split(Template(lines[0]).substitute(values))[1:], "--below", "2")
         assert "applies at any health factor" in str(narrow.exception)
         typed = json.loads(await step("guard order"))
-        values |= {name.upper(): stage.lending.signed(typed[name]) for name in ("order", "permit")}
+        for name in ("order", "permit"):
+            values[name.upper()] = stage.lending.signed(typed[name], basis_trade.GUARDED)
         values["UNTIL"] = typed["until"]
         await step("guard order")
         table = await step("guard pairs")

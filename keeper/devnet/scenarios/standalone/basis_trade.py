@@ -189,11 +189,12 @@ async def _guard_pair(stage: BasisStage, home: Path) -> None:
     await command(home, "guard", "add", owner, "--venue", "hyperliquid")
     await command(home, "guard", "add", owner, "--venue", "aave0", "--target", "auto")
     key = json.loads(await command(home, "guard", "key", "hyperliquid", "--json"))
-    approval = "--nonce", str(key["nonce"]), "--signature", stage.lending.signed(key["approval"])
+    signature = stage.lending.signed(key["approval"], GUARDED)
+    approval = "--nonce", str(key["nonce"]), "--signature", signature
     await command(home, "guard", "key", "hyperliquid", *approval)
     await command(home, "guard", "pair", "aave0:ETH", "hyperliquid:ETH", "--band", str(BAND))
     await command(home, "mode", "live")
-    await stage.lending.sign_order(home, "--venue", "aave0", "--hedge")
+    await stage.lending.sign_order(home, GUARDED, "--venue", "aave0", "--hedge")
 
 
 async def _provide_ccxt(stack: AsyncExitStack, cache: Path) -> None:

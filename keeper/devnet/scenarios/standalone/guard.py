@@ -130,7 +130,7 @@ async def _keeper(
     else:
         source = f"{funds_stage.anvil.chain}:USDC"
         await command(home, *add, "--floor", str(FLOOR), "--target", "1.6", "--from", source)
-        await loan_stage.sign_order(home)
+        await loan_stage.sign_order(home, GUARDED)
     try:
         await keeper.start()
         # The faucet needs anvil's own endpoints, not those of a simulated provider.

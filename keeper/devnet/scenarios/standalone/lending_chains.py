@@ -84,17 +84,17 @@ class GuardStage:
         usdc = Token(symbol("USDC"), self.usdc.raw, 6)
         return ChainSpec(self.anvil.chain, contracts=(), tokens=(usdc,))
 
-    def signed(self, typed: Any) -> str:
-        """Return the guarded account's signature of typed data."""
+    def signed(self, typed: Any, account: int) -> str:
+        """Return the signature of typed data by the test account with this index."""
         message = encode_typed_data(full_message=typed)
-        return f"0x{Account.sign_message(message, self.anvil.key(GUARDED)).signature.hex()}"
+        return f"0x{Account.sign_message(message, self.anvil.key(account)).signature.hex()}"
 
-    async def sign_order(self, home: Path, *options: str) -> None:
-        """Sign the owner's order that allows unwinding the guarded account as a last resort."""
-        owner = self.harness.accounts[GUARDED]
+    async def sign_order(self, home: Path, account: int, *options: str) -> None:
+        """Sign the owner's order that allows unwinding a test account's loan as a last resort."""
+        owner = self.harness.accounts[account]
         line = "guard", "order", owner, "--collateral", "WETH", "--debt", "USDC", *options
         typed = json.loads(await command(home, *line))
-        order, permit = (self.signed(typed[name]) for name in ("order", "permit"))
+        order, permit = (self.signed(typed[name], account) for name in ("order", "permit"))
         until = str(typed["until"])
         await command(home, *line, "--until", until, "--signature", order, "--permit", permit)
 
