@@ -1,9 +1,14 @@
 """Exact cases of the prices at which a pool's shares are valued."""
 
+from types import SimpleNamespace
+from unittest.mock import Mock
+
 import pytest
 
+from keeper.snapshot.clearing.pools import share_price
 from keeper.snapshot.clearing.pools.pool_value import PoolHoldings, PoolValue
 from keeper.snapshot.clearing.pools.share_price import book_at, sampled, share_value
+from keeper.snapshot.quotes.pricing import MarketPricing
 from tests.support.models.clearing import (
     BTC,
     E8,
@@ -61,3 +66,26 @@ def test_the_gains_and_bad_debts_of_the_final_block_replace_the_newest():
         PoolHoldings(B, unrealised_gain=30, bad_debt=18),
     )
     assert share_value(PoolValue(995, 1_000), newest, at_cut) == PoolValue(1_022, 1_040)
+
+
+@pytest.mark.parametrize(
+    ("books", "age_s", "sample"),
+    [(3, 15, 3_045), (2, 15, None), (2, 24, None), (2, 25, 3_000), (0, 15, 3_000)],
+)
+def test_a_sample_of_the_feeds_waits_ten_seconds_for_a_leader_with_all_exchanges(
+    monkeypatch, books, age_s, sample
+):
+    """Without the wait, one leader forces the feeds' price. With a long one, it picks the time."""
+    feed_e8, book_e8 = 3_000 * E8, 3_045 * E8 if books else 0
+    pricing = MarketPricing(
+        8, (feed_e8,), False, book_e8, book_e8, books == 3, (), 5_000, False, False
+    )
+    monkeypatch.setattr(share_price, "ViewPricing", lambda _: Mock(market=lambda *_: pricing))
+    context = SimpleNamespace(
+        now_ms=1_000 * NOW,
+        cut={B: SimpleNamespace(timestamp=NOW - 960)},
+        prices={ETH: SimpleNamespace(stale=False, price_e8=feed_e8)},
+        is_disputed=lambda _: False,
+    )
+    _, *added = sampled(context, B, {ETH: ((NOW - age_s, feed_e8),)})[ETH]
+    assert added == ([(NOW, sample * E8)] if sample else [])
