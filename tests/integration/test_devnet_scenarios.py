@@ -94,7 +94,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
     async with shell.terminal(start, "running in", LIMIT_S) as (devnet, output):
         assert "every assertion holds" in output, output
         check_liquidations(report := json.loads((tmp_path / "report.json").read_text()))
-        assert report["orders_ended"]["quoted"] > report["orders_ended"]["other"]
+        assert report["orders_ended"]["quoted"] > 10 * report["orders_ended"]["other"]
         assert "member" in await forked.types(status)
         assert "Awards" in await shell.types(auctions)
         assert "Snapshot" in await shell.types(show)
