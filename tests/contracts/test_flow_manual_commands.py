@@ -107,12 +107,11 @@ def test_votes_relay_a_decision_that_has_no_seal(
     monkeypatch.setattr(bring, "read_secret", read_secret)
     home.run(*arguments, "--votes")
     assert read_secret.call_count == 2, "once in each of the two runs: a password is piped once"
-    del home.sent[2:]  # `run` repeats the command without --json
     if signers < 3:
         with pytest.raises(Reverted):
-            home.play("alice")
+            home.play("alice", 2)
     else:
-        home.play("alice")
+        home.play("alice", 2)
     outcome = home.net.envs[decision.chain - FIRST].call("Escrow", "outcome", home.flow.id).value
     assert outcome == (signers == 3)
 

@@ -41,7 +41,7 @@ async def test_it_shows_the_code_the_losses_the_inventory_and_the_profit(tmp_pat
         page.results.on_entry(entry)
     IncomeLedger(store).book(IncomeEntry(IncomeKind.LIQUIDATIONS, WON, 55_030_000, "liquidation"))
     shop = DashboardFixture(tmp_path)
-    shop.overview.sources.append(page)
+    shop.overview.sources = (*shop.overview.sources, page)
     shop.poll()
 
     def read(url):

@@ -103,7 +103,7 @@ async def test_the_standalone_liquidator(tmp_path, anvil_binary):
         async with bench.runner(market.section(), Mode.SHADOW, store, target=target) as runner:
             await bench.blocks_until(lambda: len(bench.entries) >= 6)
             assert not runner.ended, "it has been called, although no loan was liquidatable"
-            await market.feed.tx("updateAnswer", 1_750 * 10**8)
+            await market.feed.tx("set_answer", 1_750 * 10**8)
             await bench.blocks_until(lambda: bool(runner.ended))
     folder = RecordFolder(tmp_path / "records", {})
     for entry in bench.entries:

@@ -268,9 +268,9 @@ async def repeats_on_a_slow_machine(
 
     monkeypatch.setattr(Anvil, "mine", stalled)
     monkeypatch.setattr("keeper.devnet.drill.aave.MAX_STEPS", 5)
-    closed = {line for line in (await drill(target, spec, CACHE)).lines if line.liquidated}
+    closed = [line for line in (await drill(target, spec, CACHE)).lines if line.liquidated]
     assert closed
-    assert closed <= set(report.lines)
+    assert all(line in report.lines for line in closed)
 
 
 # the whole node

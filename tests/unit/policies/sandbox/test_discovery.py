@@ -16,7 +16,7 @@ from policies.backtest.worker import PolicyCaller
 from policies.sandbox.audit import AuditHook
 from policies.sandbox.discovery import describe, source_of, spec_of
 from policies.sandbox.own_files import files_of
-from policies.sandbox.process import MAX_DETAIL, PolicyFault, PolicySpec, _cause_and_detail
+from policies.sandbox.process import MAX_DETAIL, PolicyFault, PolicySpec, _fault_of
 from policies.sandbox.worker import import_class
 from tests.support.policies.plugins import Bloating, Config, Crowding, Flooding, Honest
 from tests.support.policies.views import market_view
@@ -82,9 +82,10 @@ def test_an_answer_too_large_for_a_node_ends_a_trial(kind: type[Honest]) -> None
 
 def test_an_unknown_fault_cause_from_the_child_is_replaced() -> None:
     """The cause is used as a metric label, and a policy can forge frames."""
-    assert _cause_and_detail(Fault("memory", "all of it"), "protocol") == ("memory", "all of it")
-    cause, detail = _cause_and_detail(Fault("x" * 1_000_000, "y" * 1_000_000), "protocol")
-    assert (cause, len(detail)) == ("protocol", MAX_DETAIL)
+    known = _fault_of(Fault("memory", "all of it"), "protocol")
+    assert (known.cause, known.detail) == ("memory", "all of it")
+    forged = _fault_of(Fault("x" * 1_000_000, "y" * 1_000_000), "protocol")
+    assert (forged.cause, len(forged.detail)) == ("protocol", MAX_DETAIL)
 
 
 @pytest.mark.slow
