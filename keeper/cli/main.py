@@ -239,10 +239,18 @@ def main() -> None:
 
 def exit_with_error(error: BaseException) -> NoReturn:
     """Print an expected error and exit with its status. Raise any other error again."""
+    from errno import EDQUOT, ENOSPC
+
     cause = first_error(error)
     if isinstance(cause, KeyboardInterrupt):
         sys.exit(130)  # the shell convention for SIGINT
-    if isinstance(cause, OSError) and cause.filename is not None:
+    if isinstance(cause, OSError) and cause.errno in (ENOSPC, EDQUOT):
+        cause = ConfigError(  # a failed write names no file
+            f"cannot write a file: {cause.strerror}",
+            where=os.fsdecode(cause.filename or ""),
+            remedy="free some disk space, and repeat the command",
+        )
+    elif isinstance(cause, OSError) and cause.filename is not None:
         cause = ConfigError(
             f"cannot access a file: {cause.strerror}",
             where=os.fsdecode(cause.filename),

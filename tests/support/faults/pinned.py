@@ -91,6 +91,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     ),
     "sudden-liquidation": ("http-503@base@eth_call:many-7c3e@0+60",),
     "order-search": (
+        "full-disk@morpho-api@vaults@2+60",
         "null@base@eth_getTransactionByHash@2+0",
         "http-429@morpho-api@*@2+0",
         "no-answer@base@eth_getLogs:8e822729@2+0",
@@ -118,6 +119,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "null@arbitrum@*@-3+60",
     ),
     "unwind-commands": (
+        "full-disk@base@eth_call:many-7c3e@2+60",
         "crash-fees@base@eth_sendRawTransaction:00000000@2+0",
         "alternating-nodes@base@eth_call:many-694a@2+0",
         "empty-list@base@eth_call:1698ee82@2+60",
