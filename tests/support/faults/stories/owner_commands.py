@@ -45,6 +45,8 @@ _DENIAL = re.compile(
     "|has no debt|no helper contract|does not exist on|not the owner's"
 )
 _GAP = re.compile("not searched", re.IGNORECASE)
+_COMPLETE = re.compile("sent: |already pending: |Under guard|whether the helper contract exists")
+"""A failed run with this text has made all its reads, and then reported a fault."""
 Orders = list[SignedProtectOrder[Order]]
 
 
@@ -174,6 +176,8 @@ class OwnerCommands(CommandStory):
         self._check_repeats(name)
         if not (failed or printed):
             self._forget_transactions()
+        if failed and _COMPLETE.search(text):
+            self.extra_runs += 1
         if failed or (printed and not step.prints):
             return bool(step.refusal) and step.refusal in text
         lack = "it does not refuse" if step.refusal else step.lack(text)
