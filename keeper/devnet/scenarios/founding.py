@@ -68,8 +68,8 @@ FURTHER_FALLS, FURTHER_FALL_PPM = 2, 30_000
 restores only the target health, so each small fall starts another auction."""
 WAIT_S = 10
 """The defaults are a day between payouts and a timelock of 48 hours."""
-OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 990_000\n"
-"""The fifth keeper bids 99 % of the profit, where the default is 98 %."""
+OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 1_000_000\n"
+"""The fifth keeper bids its whole profit. A member bids 98 %, and all of it while it is behind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +309,8 @@ async def _handover(
     announce("a quorum approves the fifth keeper, and a member leaves")
     leaver, next_ = members[1], [members[0], *members[2:], fifth]
     await leaver.run(LEAVE)
+    # Approvals count at once, so an earlier quorum would add a seat instead of passing one on.
+    await cluster.wait("a final leave", _waiting_for("unbonding"), options.timeout_s(60), [leaver])
     for member in next_[:-1]:
         member.variables["NEWCOMER"] = fifth.address
         await member.run(APPROVE)
