@@ -17,6 +17,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
+from keeper.settings import network
 from keeper.settings.keys import address_of
 from tests.support.testnets.chains import ARBITRUM, BASE, SEPOLIA, Testnet
 from tests.support.testnets.world import KEYS, World, address
@@ -73,6 +74,17 @@ def fills(chain: Testnet) -> list[Any]:
     return list(chain.call("eth_getLogs", {"fromBlock": "0x0", "topics": [to_hex(FILLED_TOPIC)]}))
 
 
+def pool_credit(chain: Testnet) -> int:
+    """Return the micro-dollars of credit that keepers have given a venue's pool."""
+    venue = network.load(Path("net.json")).chain(chain.id).contract("Perps") or b""
+
+    def read(data: bytes) -> bytes:
+        message = {"to": to_hex(venue), "data": to_hex(data)}
+        return bytes.fromhex(chain.call("eth_call", message, "latest")[2:66])
+
+    return int.from_bytes(read(calldata("credit(bytes32)", read(calldata("house()")))))
+
+
 def traders_usdc(world: World) -> int:
     """Return the micro-dollars in the trader's wallet on the hub."""
     data = calldata("balanceOf(address)", address("trader"))
@@ -104,8 +116,12 @@ async def first_day(world: World) -> None:
     assert arbitrum.refused, "a command has met the spike"
     arbitrum.byte_gas = arbitrum.CALM_BYTE_GAS
     await trade("trader", f"account deposit 20000 --chain {SEPOLIA}")
-    for _ in range(3):
+    # The pools share the limit on open interest. So the one whose loan is priced later gets its
+    # part only when the other's lower credit is final.
+    for _ in range(5):
         await world.wait_for_finality()
+        if min(map(pool_credit, venues)) >= 15_000 * 10**6:
+            break
 
     for venue in (BASE, ARBITRUM):
         await trade("trader", f"account order ETH-USD 5 --chain {venue} --stop 2950")

@@ -38,7 +38,7 @@ def _is_geth(command: Sequence[object]) -> bool:
 
 
 async def _wait_for_finality(chain: GethChain) -> None:
-    await trio.sleep((2 * chain.spec.slots_in_an_epoch + 1) * chain.block_s)
+    await trio.sleep((2 * chain.spec.slots_in_an_epoch + 1) * chain.spec.own_block_s)
 
 
 @contextmanager
