@@ -117,7 +117,7 @@ class Session:
             if not (options.only or options.first or options.retry) and (
                 billed := runner.story.daily_calls
             ):
-                calls = runner.idle_calls_a_day(billed[0])
+                calls = runner.idle_calls_a_day()[billed[0]]
                 goals.append(at_most(f"{label}_idle_calls_{billed[0]}", calls, "a day", billed[1]))
             if options.only in (None, "pinned") and name in PINNED:
                 goals += self._measure_pinned(name, runner, f"{label}_pinned")

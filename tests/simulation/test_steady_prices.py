@@ -5,7 +5,6 @@ import pytest
 from tests.support.figures import figures_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
-KNOWN_MISSES = {"idle_own_funds": "steady_idle_base"}
 
 
 @pytest.mark.usefixtures("anvil_binary")
@@ -23,5 +22,4 @@ KNOWN_MISSES = {"idle_own_funds": "steady_idle_base"}
     ],
 )
 def test_a_story_meets_its_goals(story):
-    module = "tests.support.faults.steady_prices"
-    assert figures_of(module, story, known_miss=KNOWN_MISSES.get(story, ""))
+    assert figures_of("tests.support.faults.steady_prices", story)

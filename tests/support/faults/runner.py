@@ -18,6 +18,7 @@ import tempfile
 import threading
 import time
 import traceback
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -112,10 +113,18 @@ class Runner:
         self._baseline = Baseline(_calls_by_second(self.calm_requests, length_s))
         return outcome
 
-    def idle_calls_a_day(self, service: str) -> int:
-        """Return a service's calls without the incident, from an hour after the first minute."""
-        _, (sent, _) = self._from_the_start(Case(prices=None), 3_660)
-        return 24 * sum(len(s.kinds) for s in sent if s.service == service and s.at > 60)
+    def idle_calls_a_day(self) -> Counter[str]:
+        """Return each service's calls on a first day without the incident, after its first minute.
+
+        A new guard follows its helper's deployment to finality. That happens once, so only the hour
+        after it stands for the rest of the day.
+        """
+        settled_s, hour_s = 1_800, 3_600
+        _, (sent, _) = self._from_the_start(Case(prices=None), settled_s + hour_s)
+        first = Counter(s.service for s in sent for _ in s.kinds if 60 < s.at <= settled_s)
+        hourly = Counter(s.service for s in sent for _ in s.kinds if s.at > settled_s)
+        later_s = 24 * hour_s - settled_s
+        return first + Counter({name: calls * later_s // hour_s for name, calls in hourly.items()})
 
     def run(self, faults: Sequence[Fault], prices: Sequence[float] = ()) -> Outcome:
         case = Case(faults, prices)

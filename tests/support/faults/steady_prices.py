@@ -187,18 +187,12 @@ async def gas() -> None:
     at_least("steady_crash_liquidations_paid", paid, "liquidations", CRASH_LOANS)
 
 
-async def _calls_a_day(world: World, services: Sequence[str]) -> list[int]:
-    await trio.sleep(3_660)
-    sent = [one for one in world.sent if one.at > 60]
-    return [24 * sum(len(one.kinds) for one in sent if one.service == name) for name in services]
-
-
 async def _idle(story: Callable[[], Story], limits: Mapping[str, int]) -> None:
-    """Count the calls of an hour without an incident, as calls a day."""
+    """Count the calls of a day without an incident."""
     async with built(story()) as runner:
-        _, counts = runner.run_beside_node(partial(_calls_a_day, runner.world, list(limits)))
-    for (service, limit), count in zip(limits.items(), counts or (), strict=True):
-        at_most(f"steady_idle_{service}", count, "calls a day", limit)
+        calls = runner.idle_calls_a_day()
+    for service, limit in limits.items():
+        at_most(f"steady_idle_{service}", calls[service], "calls a day", limit)
 
 
 GUARD_CALLS = {"base": 20_000, "arbitrum": 3_500}
