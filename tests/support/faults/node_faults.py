@@ -75,8 +75,9 @@ def late_commitments(world: World) -> Iterator[None]:
 
 @contextmanager
 def failing_search(world: World) -> Iterator[None]:
-    """Let the endpoint of the loans' chain fail, and the hourly search for loans be due."""
-    with patch("keeper.guard.setup.watch.SEARCH_S", 10), failing_endpoint(world, "base"):
+    """Let the endpoint of the loans' chain fail, and the daily search of all markets be due."""
+    due = patch.multiple("keeper.guard.setup.watch", SEARCH_S=10, DAY_S=10)
+    with due, failing_endpoint(world, "base"):
         yield
 
 

@@ -17,6 +17,7 @@ from typing import Any
 
 import trio
 
+from keeper.common.timing.clock import CLOCK
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import publishing_prices
@@ -224,6 +225,7 @@ class Incidents:
         before = await self._deposit(account)
         await self._until_equity(account, is_positive=True)
         await self.venue.rpc.call("anvil_reorg", [await self._head() - before + 1, []])
+        await self.venue.rpc.call("evm_setTime", [CLOCK.unix_s()])  # the reorg has set it back
         await self._until_reported("violated its finality", self.members)
         await until("the curse of the venue alone", lambda: has_cursed(0, 6), WAIT_S)
         hub_head = int(await hub.rpc.call("eth_blockNumber"), 16)
