@@ -165,7 +165,7 @@ def test_the_research_tutorial_reaches_a_won_auction_and_a_swap(tmp_path, anvil_
             return rows[0]["source_differs"] and rows[0]
 
         policy = until("the keeper's next look at the edited file", differing)
-    for expected in ("cannot tell", "every decision is the same", "swapped", "rolled back"):
+    for expected in ("earns $0.03 more", "every decision is the same", "swapped", "rolled back"):
         assert expected in output
     assert (policy["state"], policy["checked"]) == ("running", True)
     assert policy["won"] > 0
