@@ -46,7 +46,7 @@ _DENIAL = re.compile(
 )
 _GAP = re.compile("not searched", re.IGNORECASE)
 _COMPLETE = re.compile("sent: |already pending: |Under guard|whether the helper contract exists")
-"""A failed run with this text has made all its reads, and then reported a fault."""
+"""A failed run with this text has done most of its work, and then reported a fault."""
 Orders = list[SignedProtectOrder[Order]]
 
 
