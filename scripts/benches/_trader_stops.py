@@ -66,7 +66,7 @@ POOL_USD = 20_000_000
 ROUND_S = 10
 RPC_WINDOW_S = 180
 TIMEOUT_S = 240
-SPIKE_WEI = 40 * GWEI
+SPIKE_WEI = 22 * GWEI
 """The cap allows a fill from about $5,000."""
 FLOOD_WEI = 2 * GWEI
 """The cap allows every close of the flood, so that only the budget limits the members."""

@@ -90,6 +90,7 @@ def crowd(triggers: int) -> None:
         at_least(f"{case}: reached stops that fill once", filled, "stops", reached)
         figure(f"{case}: the last fill", seconds, "s")
     filled, allowed = seen["in_spike"]
+    at_least("spike: stops whose cap allows its fee", allowed, "stops", 1)
     at_least("spike: stops whose cap allows its fee, filled during it", filled, "stops", allowed)
     figure("spike: stops that waited for a lower fee", seen["held"], "stops")
     at_most("spike: transactions above their cap", seen["above_cap"], "transactions", 0)
@@ -106,9 +107,8 @@ def crowd(triggers: int) -> None:
     at_most("stops that fire at it", fired, "stops", 0)
     ratio = seen["calls_with"] / seen["calls_without"]
     at_most("a member's RPC calls with idle triggers, against none", ratio, "x", 1.05)
-    figure(
-        "the same with the price near a trigger", seen["calls_near"] / seen["calls_without"], "x"
-    )
+    ratio = seen["calls_near"] / seen["calls_without"]
+    at_most("the same with the price near a trigger", ratio, "x", 2.5)
 
 
 def kept(day: str) -> None:
