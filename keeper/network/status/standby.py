@@ -113,6 +113,11 @@ class StandbyReport:
         if not _is_fresh(chain):
             cause = chain.polls.failure or "no reading is recent"
             yield (f"it cannot see their requests: {cause}",)
+        for order in orders:
+            if order.loan is not None and order.loan not in chain.loans.positions:
+                error = chain.loans.errors.get(order.loan) or chain.load_errors.get(order.loan[0])
+                if error:
+                    yield (f"the loan of order {short(order.id)} cannot be read: {error}",)
         spendable = inventory.spendable()
         for address, amount in service.required(at).items():
             token = inventory.tokens[address]
@@ -140,12 +145,8 @@ class StandbyReport:
                     "Add the market to keeper.toml: docs/how-to/serve-standby-orders.md"
                 )
                 yield f"{name} is at 0x{order.terms.venue.hex()}, which it does not watch", remedy
-            elif order.loan not in chain.loans.positions:
-                error = chain.loans.errors.get(order.loan) or chain.load_errors.get(order.loan[0])
-                if error:
-                    yield (f"{name} cannot be read: {error}",)
-                elif not chain.is_sending(order.id):
-                    yield (f"{name} has not been read yet",)
+            elif order.loan not in chain.loans.positions and not chain.is_sending(order.id):
+                yield (f"{name} has not been read yet",)
         if refusal := inventory.endpoint_refusal():
             yield (refusal,)
         window_s = min(order.terms.window for order in orders)

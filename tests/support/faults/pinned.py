@@ -43,6 +43,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "no-gas@*@*@0+0",
     ),
     "stop-loss": (
+        "http-503@venue@eth_feeHistory@23.99+60",
         "kill-before@venue@eth_call:feaf968c@19.82+5 logs-pruned@venue@*@24.86+37",
         "unknown-error@venue@eth_getLogs:451d4ab5@20+inf@network/duties/head_logs.py:_read_checked",
         "unknown-error@venue@eth_call:eff4b60d@20+inf"

@@ -28,6 +28,7 @@ from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.timing.aligned_sleep import aligned_deadline
 from keeper.common.timing.round_robin import RoundRobin, turn_of
+from keeper.common.schedule import Schedule
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
 from keeper.contracts.quotes import DueTerms, LoggedDue, VotedQuote
@@ -59,6 +60,8 @@ VOTES_GAS, VOTE_GAS = 65_000, 5_000
 """The gas of storing a view's root, and the further gas for each member."""
 SENT_S = 60.0
 """A quote that is not sent after this long is overdue, while it is still valid."""
+UNSENT_S = 20.0
+"""A stop loses money while it waits, so a member is not ready once its sends fail this long."""
 
 
 FillOutcome = tuple[TaskOutcome, Sequence[int]]
@@ -152,6 +155,8 @@ class _ChainQuotes:
     budget_uusd: int = 0
     """The rest of the daily budget for unpaid orders, as it was read with the fees."""
     wants_fees: bool = False
+    sends: Schedule = field(default_factory=Schedule)
+    """The failures of this member's attempts since it last had no unfilled quote."""
 
 
 class QuoteSender:
@@ -227,6 +232,11 @@ class QuoteSender:
                     name, order = "call Perps.fill_quoted", held.order
                     yield PendingWork(name, order.chain, order, SENT_S, held.cause, order.account)
 
+    def orders_problem(self, chain: ChainId) -> str:
+        """Return why this member has long failed to send quotes on a chain, or no text."""
+        quotes = self._chains.get(chain)
+        return quotes.sends.failure if quotes and quotes.sends.failing_s >= UNSENT_S else ""
+
     async def run(self) -> None:
         """Send quotes until cancelled."""
         async with trio.open_nursery() as nursery:
@@ -237,6 +247,8 @@ class QuoteSender:
         while True:
             chain.wake = trio.Event()
             own = self._in_own_turn(chain)
+            if not chain.unfilled:
+                chain.sends.succeed()
             if own or chain.wants_fees:
                 await self._read_fees(chain)
             for quotes in self._transactions(chain, own):
@@ -337,7 +349,10 @@ class QuoteSender:
                     failure = outcome.detail or outcome.reason or outcome.status
         except (RemoteFault, StoreBlockedError) as fault:
             failure = str(fault)
+            chain.sends.fail(failure)
             log.warning("quotes_not_sent", chain=at, error=failure)
+        else:
+            chain.sends.succeed()
         finally:
             for held in quotes:
                 held.is_sending, held.cause = False, failure or held.cause
