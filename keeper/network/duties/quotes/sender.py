@@ -26,9 +26,9 @@ from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.hashing import keccak
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
+from keeper.common.schedule import Schedule
 from keeper.common.timing.aligned_sleep import aligned_deadline
 from keeper.common.timing.round_robin import RoundRobin, turn_of
-from keeper.common.schedule import Schedule
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
 from keeper.contracts.quotes import DueTerms, LoggedDue, VotedQuote

@@ -16,6 +16,7 @@ from unittest.mock import patch
 import msgpack
 import trio
 
+from keeper.chain.index.observation import ObservationBody
 from keeper.common.hashing import keccak
 from keeper.contracts import encode_call
 from keeper.devnet import launch
@@ -23,10 +24,12 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.epoch import observer
+from keeper.network.epoch.observer import ChainObserver
 from keeper.network.node import Node
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
+from keeper.snapshot.committee.approvals import admission
 from keeper.snapshot.competition.bids import Bid, BidVector, Commit, commit_hash, make_vector
 from p2p.consensus.signing import EcdsaSigner
 from p2p.frost import messages
@@ -189,13 +192,17 @@ class WithheldReveals(Member):
             host.gate.record_dial(peer, turned_away=False)
 
     def _missed_ceremony(self, world: World) -> AbstractContextManager[Any]:
-        """Let a newcomer qualify for a seat, and cut off the first member during its ceremony."""
+        """Admit a newcomer, and cut off the first member during its ceremony."""
+        newcomer, observe = BatchSender.account(self._bidder_keys[-1]), ChainObserver.observe
+
+        def approving(observer: ChainObserver, *arguments: Any) -> ObservationBody:
+            return replace(observe(observer, *arguments), approvals=(admission(newcomer),))
 
         async def miss() -> None:
-            post = encode_call("Bonds", "post", BatchSender.account(self._bidder_keys[-1]))
+            post = encode_call("Bonds", "post", newcomer)
             bonds = self._cluster.contracts[0].contract("Bonds")
             world.chains[0].send(self._admin, bonds, post, wei=launch.BOND_WEI)
-            with self._cut_off(world):
+            with patch.object(ChainObserver, "observe", approving), self._cut_off(world):
                 await trio.sleep(SETTLE_S + CEREMONY_S + 15)
 
         return between(partial(world.start, miss))

@@ -47,8 +47,8 @@ class OwnPolicy(Member):
         self._settings = world.machine.home / "keeper.toml"
         self._file.write_text(POLICY)
         text = self._settings.read_text()
-        assert 'liquidation = "closer"' in text
-        self._settings.write_text(text.replace('"closer"', f'"{self._file}:Mine"'))
+        assert 'liquidation = "pacing"' in text
+        self._settings.write_text(text.replace('"pacing"', f'"{self._file}:Mine"'))
 
     def _publish(self, world: World) -> None:
         self._prices[MARKET] += self._cue - self._prices[MARKET] % 1000
