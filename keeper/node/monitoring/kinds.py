@@ -440,7 +440,7 @@ _NETWORK = {
     ),
     "orders_unread": AlertKind(
         ACT, FAILS, "orders_unread", "Orders cannot be executed.", "No read for orders fails",
-        "For 20 s, a member has failed to read or simulate traders' stops or waiting orders.",
+        "For 20 s, a member has failed to read, simulate or fill traders' stops or waiting orders.",
         "`keeper doctor` tests each endpoint. Other members take over meanwhile.",
         raise_after_s=3.0,
     ),

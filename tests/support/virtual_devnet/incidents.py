@@ -215,8 +215,14 @@ async def reverted_block(
     await savings.deposit()
     mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
     await trade(cluster, 1)
+    before = await savings.tokens_of([saver])
+
+    async def is_paid() -> bool:
+        return await savings.tokens_of([saver]) > before
+
     if on_hub:
         await savings.request_withdrawals([saver], 100_000)
+        await until(cluster, "a member has paid a first withdrawal", is_paid)
     last = int(node.call("eth_blockNumber"), 16)
 
     async def is_final() -> bool:
@@ -247,9 +253,6 @@ async def reverted_block(
             )
         except NodeError:
             return False
-
-    async def is_paid() -> bool:
-        return await savings.tokens_of([saver]) > before
 
     await until(cluster, "the curse is on the chain", is_cursed)
     before = await savings.tokens_of([saver])
