@@ -306,6 +306,7 @@ class Gossip:
         peer = stream.muxed_conn.peer_id.to_bytes()
         neighbour = self._neighbour(peer)
         neighbour.readers += 1
+        self._send(self._router.on_peers_stream(peer))
         try:
             await self._read(peer, stream)
         finally:

@@ -152,6 +152,11 @@ class Router:
         state.grafted = state.topics - state.pruned_until.keys()
         return [(peer, _encode(_subscribed(_grafts(state.grafted)))), *self._replay(peer)]
 
+    def on_peers_stream(self, peer: bytes) -> list[Send]:
+        """Repeat our subscriptions, which go-libp2p forgets when its stream to us ends."""
+        is_later_stream = bool(self._peers[peer].announced)
+        return [(peer, _encode(_subscribed(rpc_pb2.RPC())))] if is_later_stream else []
+
     def on_subscriptions(self, peer: bytes, changes: Iterable[rpc_pb2.RPC.SubOpts]) -> list[Send]:
         """Note a peer's subscriptions, graft it, and send it the recent messages of new topics."""
         state = self._peers[peer]

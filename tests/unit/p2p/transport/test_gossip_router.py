@@ -184,3 +184,12 @@ def test_a_declined_message_is_not_sent(router: Router) -> None:
     declined = message()
     control(router, "idontwant", messageIDs=[id_of(declined)])
     assert not forward(router, declined)
+
+
+def test_only_a_peers_later_stream_is_answered_with_our_subscriptions(router: Router) -> None:
+    router.add_peer(b"new")
+    assert router.on_peers_stream(b"new") == []
+    ((peer, raw),) = router.on_peers_stream(PEER)
+    rpc = rpc_pb2.RPC.FromString(raw[read_varint(raw, 0)[1] :])
+    assert peer == PEER
+    assert {one.topicid for one in rpc.subscriptions if one.subscribe} == set(TOPICS)
