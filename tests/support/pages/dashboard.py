@@ -145,7 +145,8 @@ class DashboardFixture:
             for m in members[1:]
         ]
         due_calls = Mock(head_logs={}, orders_problem=lambda _: "")
-        self.work = Mock(spec=MemberWork, due_calls=due_calls, routing=None)
+        quotes = Mock(orders_problem=lambda _: "")
+        self.work = Mock(spec=MemberWork, due_calls=due_calls, quotes=quotes, routing=None)
         self.work.last_report = ChosenReport()
         conservation = SimpleNamespace(conditions=lambda: [ok("conservation")])
         self.work.risk, self.work.hedger = (
