@@ -14,6 +14,7 @@ from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.protection import watch as protection
+from keeper.trader.venue.perps import read_market
 from tests.support.chains.trader_chains import (
     HUB,
     KEY,
@@ -192,6 +193,10 @@ def test_show_tells_how_far_a_stop_has_got(client, keeper, said):
     assert "run `keeper trade account fill`" in problem()
     with pytest.raises(RefusedError, match="is closing the position, so it would open"):
         client.order("ETH-USD", 1, chain=VENUE)
+    market = read_market(client.connection, client.connection.chain(VENUE), "ETH-USD")
+    with pytest.raises(RefusedError, match="pool cannot cover") as too_large:
+        client.planner().trade(market, 10**14, 0, close=False)
+    assert "at most" not in str(too_large.value), "no size would be accepted"
     assert "has fired" in str(client.preview("ETH-USD", 1, chain=VENUE, close=True).trigger_notes)
     client.fill(chain=VENUE)
     client.order("ETH-USD", 1, chain=VENUE, stop=2_950)

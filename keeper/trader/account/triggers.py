@@ -154,12 +154,17 @@ def position_triggers(
     return size, read_triggers(connection, chain, account, market, index, size)
 
 
+def due_triggers(triggers: Sequence[PositionTrigger], price_e8: int) -> list[PositionTrigger]:
+    """Return the triggers that have fired, or that a price reaches."""
+    return [one for one in triggers if one.is_fired or (price_e8 > 0 and one.is_reached(price_e8))]
+
+
 def refuse_ending(triggers: Sequence[PositionTrigger], market: str, price_e8: int) -> None:
     """Raise `RefusedError` unless a position's triggers will cover an order that adds to it.
 
     An order that is filled after a trigger's close opens a new position, which has no trigger.
     """
-    due = [one for one in triggers if one.is_fired or (price_e8 > 0 and one.is_reached(price_e8))]
+    due = due_triggers(triggers, price_e8)
     if due or not triggers:
         cause = (
             f"{due[0]} is closing the position" if due else f"the triggers of {market} have ended"

@@ -16,7 +16,12 @@ from keeper.trader.account.expected_fill import expected_fill, expected_wait_s
 from keeper.trader.account.figure_text import offer_text
 from keeper.trader.account.markets import Market
 from keeper.trader.account.stopped_markets import stop_warning
-from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
+from keeper.trader.account.triggers import (
+    NO_TRIGGERS,
+    TriggerPrices,
+    due_triggers,
+    position_triggers,
+)
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.waits import slowest_decision_s
 from keeper.trader.intents.intent import TraderIntent
@@ -230,6 +235,9 @@ class PositionPlanner(PlanBuilder):
         room = pool_room(connection, market, 1 if size > 0 else -1)
         if room is not None and abs(size) > room:
             most = largest_opening(connection, self.statement, market, 1 if size > 0 else -1)
+            _, triggers = position_triggers(connection, chain, market.name)
+            if due_triggers(triggers, market.price_e8):  # no addition is accepted meanwhile
+                most = 0
             raise RefusedError(
                 "its liquidity pool cannot cover the position",
                 remedy=f"order at most {offer_text(most, market.decimals)}" if most else "",
