@@ -63,13 +63,16 @@ MEMBERS, TRADERS = 4, 8
 BOND = 4
 USED_MARGIN_PPM = 870_000
 """A trader's initial margin as a share of its deposit. The fall then makes it liquidatable."""
-FURTHER_FALLS, FURTHER_FALL_PPM = 2, 30_000
+FURTHER_FALLS, FURTHER_FALL_PPM = 2, 50_000
 """One auction liquidates all traders, and a keeper that is two views late misses it. A liquidation
 restores only the target health, so each small fall starts another auction."""
 WAIT_S = 10
 """The defaults are a day between payouts and a timelock of 48 hours."""
-OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 1_000_000\n"
-"""The fifth keeper bids its whole profit. A member bids 98 %, and all of it while it is behind."""
+OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 995_000\n"
+"""The fifth keeper bids 99.5 % of the profit, where the default is 98 %."""
+STEADY = "\n[policy.liquidation]\nraise_ppm = 0\n"
+"""By default, a member that is behind bids its whole profit. A keeper without receipts assumes more
+gas, so it could not beat that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +114,8 @@ class FoundingScenario:
         line = INIT if operator.index else INIT_FIRST
         init_output = json.loads(await operator.run(line, *ports, "--quick-keys", "--json"))
         operator.address = init_output["address"]
+        with (operator.home / "keeper.toml").open("a") as file:
+            file.write(STEADY if operator.index < MEMBERS else OUTBID)
         for other in self.operators if not operator.index else ():
             other.variables["PEER"] = init_output["bootstrap"]
         for anvil in self._chains.anvils:
@@ -221,8 +226,6 @@ async def run(
             *members, fifth = scenario.operators
             announce("a fifth keeper joins, which the members have not approved")
             await scenario.prepare(fifth)
-            with (fifth.home / "keeper.toml").open("a") as file:
-                file.write(OUTBID)
             await fifth.launch(JOIN)
             price = feeds.prices[MARKET]
             margin_ppm = cluster.parameters.margin.market_of[symbol(MARKET)].credit_ppm
