@@ -377,6 +377,7 @@ def test_a_forced_close_of_a_position_older_than_the_events_read_is_not_missed(
     client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
     client.connection.request(VENUE, "anvil_mine", 200, decode=str)
     if is_liquidated:
+        pass_a_minute(client)
         keeper.liquidate(VENUE, E8)
     else:
         retire(client, keeper)
