@@ -132,6 +132,26 @@ async def test_a_new_candidate_takes_one_read_and_is_confirmed_afterwards(anvil_
         assert [task.account[12:].hex() for task in view.tasks] == [open_[2:].lower()]
 
 
+async def test_new_candidates_that_together_exceed_the_quotes_are_not_sent_without_a_sale(
+    anvil_binary,
+):
+    async with keeper_at(anvil_binary) as keeper:
+        market, chain, venue = keeper.made, keeper.chain, await keeper.venue()
+        first, *others = [
+            bytes.fromhex(user[2:]) for user in await borrowers(keeper, *[15_900] * 4)
+        ]
+        await venue.view([first], await chain.head())
+        await venue.maintain(await chain.head())  # it quotes twice the collateral at risk
+        await venue.view(others, await chain.head())
+        await market.fall(1_890)
+        for is_early, count in ((True, 2), (False, 4)):
+            view = await venue.view((), await chain.head())
+            acts, _ = Liquidation().decide(view, b"")
+            assert [act.steps[-1].kind for act in acts] == ["swap"] * count
+            assert {await keeper.tried(venue, view, act) for act in acts} == {"ok"}
+            assert venue.unconfirmed == is_early
+
+
 async def fall_after_the_nonce_is_used(keeper, runner, dollars):
     """Let the operator use the nonce that the keeper has ready, and then lower the price."""
     market, operator = keeper.made, keeper.made.harness.accounts[ME]

@@ -9,6 +9,7 @@ Terms are the slowly changing inputs of a liquidation, such as risk parameters a
 """
 
 from abc import ABC, abstractmethod
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -341,7 +342,10 @@ class IndexedVenue(ABC):
     def _already_quoted(
         self, keys: list[bytes], now_s: int
     ) -> tuple[list[bytes], tuple[api.Depth, ...]]:
-        """Return those positions whose sales have recent quotes, and the quotes."""
+        """Return the first positions whose sales together have recent quotes, and the quotes.
+
+        A policy keeps collateral that has no quote, so no position may be shown without its own.
+        """
 
         def curves(subset: list[bytes]) -> tuple[api.Depth, ...] | None:
             return self._sales.cached(self._needed_sales(subset)[0], now_s) if self._sales else None
@@ -351,7 +355,11 @@ class IndexedVenue(ABC):
         if (depth := curves(keys)) is not None:
             return keys, depth
         quoted = [key for key in keys if curves([key]) is not None]
-        return quoted, curves(quoted) or ()
+        count = bisect_left(
+            range(len(quoted)), True, key=lambda at: curves(quoted[: at + 1]) is None
+        )
+        depth = curves(quoted[:count])
+        return ([], ()) if depth is None else (quoted[:count], depth)
 
     def _rescore(self, *, only_at_risk: bool) -> None:
         update = self.scores.update_at_risk if only_at_risk else self.scores.update
