@@ -11,12 +11,14 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
 from keeper.common.storage.store import Store
+from keeper.common.units import symbol
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.liquidator.runner import EAGER
 from keeper.liquidator.scoreboard import BACKRUN, BETWEEN_POLLS
 from keeper.liquidator.scores import ScoreboardStore
 from keeper.transactions.request import Mode
+from keeper.venues.block_reader import BlockReader
 from policies.liquidation import Liquidation
 from tests.support.liquidator.private_relay import PrivateRelay
 from tests.support.liquidator.venue_runner import CHAIN, ME, keeper_at
@@ -150,6 +152,34 @@ async def test_new_candidates_that_together_exceed_the_quotes_are_not_sent_witho
             assert [act.steps[-1].kind for act in acts] == ["swap"] * count
             assert {await keeper.tried(venue, view, act) for act in acts} == {"ok"}
             assert venue.unconfirmed == is_early
+
+
+async def test_collateral_that_is_added_during_a_forecast_is_not_seized_without_a_sale(
+    anvil_binary,
+):
+    async with keeper_at(anvil_binary) as keeper:
+        market, chain = keeper.made, keeper.chain
+        other = await market.harness.token("WBTC", 18)
+        feed = await market.harness.feed(2_000 * 10**8)
+        await market.aave.list_reserve(other, feed, (8000, 8300, 10500))
+        (user,) = await borrowers(keeper, 15_900)
+        key, venue = bytes.fromhex(user[2:]), await keeper.venue()
+        await venue.view([key], await chain.head())
+        calls, aggregate = chain.calls, chain.aggregate
+
+        async def after_a_deposit(request, *arguments, **options):
+            if chain.calls is not calls:
+                chain.calls, chain.aggregate = calls, aggregate
+                await market.aave.borrow(user, other, 5 * ETHER, market.usdc, 8_000 * USD)
+                await venue.refresh([key], BlockReader(chain, await chain.head()))
+            return await request(*arguments, **options)
+
+        chain.calls, chain.aggregate = (partial(after_a_deposit, r) for r in (calls, aggregate))
+        _, view = await venue.forecast({symbol("WETH"): 1_850 * 10**8})
+        (task,), ((act,), _) = view.tasks, Liquidation().decide(view, b"")
+        curves = {curve.market: bool(curve.points) for curve in view.depth}
+        assert curves == {symbol("WETH"): True, symbol("WBTC"): False}
+        assert (len(task.terms), act.steps[-1].kind) == (2, "swap")
 
 
 async def fall_after_the_nonce_is_used(keeper, runner, dollars):

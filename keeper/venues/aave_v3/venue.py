@@ -366,7 +366,7 @@ class AaveVenue(IndexedVenue):
             return None
         reader = BlockReader(self.chain, head)
         depth = await self._sales.depth(*future._needed_sales(keys), reader, keep=False)
-        return future, future._build_view(keys, head, depth)
+        return future, future._view_of(keys, head, depth)
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:

@@ -16,6 +16,7 @@ from functools import partial
 
 import numpy as np
 import trio
+from msgspec.structs import replace
 
 from keeper.chain.concurrent import gather
 from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
@@ -282,11 +283,11 @@ class IndexedVenue(ABC):
             if quoted:
                 self.unconfirmed = True
                 self._selector.review_soon()
-                return self._build_view(quoted, head, depth)
+                return self._view_of(quoted, head, depth)
         keys = [key for key in dict.fromkeys(users or selected) if key in self.book]
         keys = [key for key in keys if key[-20:] not in self.guarded]
         if not keys:
-            return self._build_view((), head, ())
+            return self._view_of((), head, ())
         confirm: list[Callable[[], Awaitable[object]]] = [
             partial(self.refresh, keys, reader, verify=True),
             partial(self._read_terms, reader, keys),
@@ -296,7 +297,7 @@ class IndexedVenue(ABC):
             await gather(confirm)
             await self._read_prices_once(reader)
             self._rescore(only_at_risk=True)
-            return self._build_view(keys, head, await self._depth(keys, reader))
+            return self._view_of(keys, head, await self._depth(keys, reader))
         except (RemoteFault, ValueError) as fault:
             for key in filter(self.scores.is_liquidatable, keys):
                 self.tasks.leave(key, f"it could not be read: {fault}")
@@ -318,7 +319,21 @@ class IndexedVenue(ABC):
         _, new = self._select(head, is_pushed=True)
         self.unconfirmed = self.unconfirmed or bool(new)
         quoted, depth = self._already_quoted(new, head.timestamp)
-        return self._build_view(quoted, head, depth) if quoted else None
+        return self._view_of(quoted, head, depth) if quoted else None
+
+    def _view_of(
+        self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]
+    ) -> MarketView:
+        """Return the view of some positions, in which each sale has a depth curve.
+
+        A position can change while its sales are quoted, and a policy plans no sale for collateral
+        without a curve. So that collateral gets an empty curve, as if it had no route.
+        """
+        view = self._build_view(keys, head, depth)
+        if self._sales is None:
+            return view
+        pairs = [(term.asset, task.market) for task in view.tasks for term in task.terms]
+        return replace(view, depth=(*depth, *self._sales.unquoted(pairs, depth)))
 
     def _select(self, head: Header, *, is_pushed: bool) -> tuple[list[bytes], list[bytes]]:
         """Return the candidates that are not pausing, and those among them that are new."""
@@ -342,10 +357,7 @@ class IndexedVenue(ABC):
     def _already_quoted(
         self, keys: list[bytes], now_s: int
     ) -> tuple[list[bytes], tuple[api.Depth, ...]]:
-        """Return the first positions whose sales together have recent quotes, and the quotes.
-
-        A policy keeps collateral that has no quote, so no position may be shown without its own.
-        """
+        """Return the first positions whose sales together have recent quotes, and the quotes."""
 
         def curves(subset: list[bytes]) -> tuple[api.Depth, ...] | None:
             return self._sales.cached(self._needed_sales(subset)[0], now_s) if self._sales else None

@@ -315,6 +315,15 @@ class Sales:
         jobs = [partial(pair_depth, *row) for row in _pairs_to_swap(largest).items()]
         return tuple(curve for curves in await gather(jobs) for curve in curves)
 
+    def unquoted(self, pairs: Sequence[Pair], depth: Sequence[api.Depth]) -> list[api.Depth]:
+        """Return an empty curve for each of some pairs that needs a swap, and has no curve."""
+        quoted = {(curve.market, curve.bought) for curve in depth}
+        return [
+            api.Depth(self.dex.chain, self.dex.router, sold, (), bought, shared=True)
+            for sold, bought in dict.fromkeys(pairs)
+            if sold != bought and (sold, bought) not in quoted
+        ]
+
     def _report(self, pair: Pair, curves: SaleCurves) -> None:
         if curves.points():
             self.problems.pop(_subject(pair), None)
