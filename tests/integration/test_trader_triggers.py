@@ -12,6 +12,7 @@ from keeper.common.errors import ConfigError
 from keeper.contracts import topic
 from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError
+from keeper.trader.account.triggers import TriggerPrices
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.protection import watch as protection
 from keeper.trader.venue.perps import read_market
@@ -197,6 +198,8 @@ def test_show_tells_how_far_a_stop_has_got(client, keeper, said):
     with pytest.raises(RefusedError, match="pool cannot cover") as too_large:
         client.planner().trade(market, 10**14, 0, close=False)
     assert "at most" not in str(too_large.value), "no size would be accepted"
+    with pytest.raises(RefusedError, match="order at most"):
+        client.planner().trade(market, 10**14, 0, close=False, triggers=TriggerPrices(2_000 * E8))
     assert "has fired" in str(client.preview("ETH-USD", 1, chain=VENUE, close=True).trigger_notes)
     client.fill(chain=VENUE)
     client.order("ETH-USD", 1, chain=VENUE, stop=2_950)

@@ -2,7 +2,7 @@
 
 From contract version 7 on, an award names its price, so only older venues have such charges.
 Keepers name each open award with the charge for its whole size. The newest position shows how much
-of it is closed. A close by the owner looks the same, so the estimate can be too high.
+of it is closed. The owner's own trades change it too, so the estimate can be too high or too low.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

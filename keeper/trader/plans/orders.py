@@ -76,7 +76,7 @@ class TradePlanner(PositionPlanner):
         if close:
             self._warn_of_close(market, is_limited=bool(worst_e8))
         else:
-            self._check_opening(market, size)
+            self._check_opening(market, size, keeps_stop=not triggers.stop_e8)
             self._warn_of_credit(market, size)
         self.add_order(market, size, worst_e8, close=close, triggers=triggers, force=force)
         goal = f"{market.describe(size, close)} on {chain_name(market.chain.id)}"
@@ -99,7 +99,7 @@ class TradePlanner(PositionPlanner):
         buys = held < 0
         opened = size if buys else -size
         close_e8, open_e8 = (worst_of(market, slippage, buys=buys) for slippage in slippages)
-        self._check_opening(market, opened)
+        self._check_opening(market, opened, keeps_stop=False)
         self._review([(market, -held), (market, opened)], triggers, force=force)
         self._warn_of_close(market, is_limited=bool(close_e8))
         self._add_close(market, -held, close_e8)

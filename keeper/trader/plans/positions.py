@@ -227,7 +227,7 @@ class PositionPlanner(PlanBuilder):
             raise RefusedError(f"no venue can open the position: {'; '.join(self.notes)}")
         return min(costs, key=lambda entry: entry[:2])[2]
 
-    def _check_opening(self, market: Market, size: int) -> None:
+    def _check_opening(self, market: Market, size: int, *, keeps_stop: bool = True) -> None:
         connection, chain, name = self.connection, market.chain, symbol(market.name)
         if not connection.gas_balance(chain.id):
             raise RefusedError("the wallet has no native token to pay for gas")
@@ -236,8 +236,8 @@ class PositionPlanner(PlanBuilder):
         if room is not None and abs(size) > room:
             most = largest_opening(connection, self.statement, market, 1 if size > 0 else -1)
             _, triggers = position_triggers(connection, chain, market.name)
-            if due_triggers(triggers, market.price_e8):  # no addition is accepted meanwhile
-                most = 0
+            if keeps_stop and due_triggers(triggers, market.price_e8):
+                most = 0  # no addition is accepted meanwhile
             raise RefusedError(
                 "its liquidity pool cannot cover the position",
                 remedy=f"order at most {offer_text(most, market.decimals)}" if most else "",
