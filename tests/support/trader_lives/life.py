@@ -104,12 +104,6 @@ class Start:
         return is_quoted and random.Random(f"books {self.seed}").random() >= WITHOUT_EXCHANGES
 
 
-def _charged(warnings: Sequence[str], shown: Mapping[str, Any]) -> float:
-    """Return the health that the charges in some warnings take from an account."""
-    dollars = sum(float(text.replace(",", "")) for text in _CHARGE.findall(" ".join(warnings)))
-    return float(dollars * PPM / shown["requirement_uusd"]) if dollars else 0
-
-
 class Life:
     """The actions of one owner. Loans and withdrawals go on during the later actions."""
 
@@ -297,34 +291,33 @@ class Life:
                 self.world.move_price(step if round_ < 6 else 1)
                 healths.append(await self.checker.health() or 0)
 
-        before = self.checker.sizes()
+        before, unhedged = self.checker.sizes(), self.triggers.unhedged()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(move)
             attempt = await self._protect(level, reduce="on", duration="2m")
         lowest = min(healths)
         is_due = lowest < level * (1 + HEALTH_TOLERANCE) or self.checker.sizes() == before
-        is_due = is_due or self._has_closed_open_side(attempt, before)
+        is_due = is_due or self._has_closed_open_side(attempt, before, unhedged)
         self.checker.require(is_due, "Safety", f"reduced at a health of {lowest:.2f}: {attempt}")
         if lowest < level / (1 + HEALTH_TOLERANCE) and self.checker.sizes() == before:
             evidence = f"nothing was done at a health of {lowest:.2f}: {attempt}"
             self.checker.require(not attempt.is_plain_success, "Truth", evidence)
 
     def _has_closed_open_side(
-        self, attempt: Attempt, before: Mapping[tuple[ChainId, str], int]
+        self, attempt: Attempt, before: Mapping[tuple[ChainId, str], int], unhedged: int
     ) -> bool:
         """Return whether a protection has closed exactly the unhedged size that its plan named.
 
-        The chains must show that a trigger or keepers have closed a position, and that the net
-        position has shrunk by that size. The outcome must give the reason.
+        The chains must show that at least that size was `unhedged`, and that the net position has
+        shrunk by it. The outcome must give the reason.
         """
         found = _UNHEDGED.search(" ".join(attempt.intent.cautions if attempt.intent else ()))
-        has_cause = self.checker.liquidations() or any(map(self.triggers.fills_at, VENUES))
-        if not (found and has_cause and "has closed the other" in attempt.reason):
+        if not (found and "has closed the other" in attempt.reason):
             return False
         size, after = Fraction(found[1].replace(",", "")) * 10**8, self.checker.sizes()
         changed = sum(abs(before.get(at, 0) - after.get(at, 0)) for at in {*before, *after})
         net = [abs(sum(held.get((at, MARKET), 0) for at in VENUES)) for held in (before, after)]
-        return changed == size == net[0] - net[1]
+        return changed == size == net[0] - net[1] <= unhedged
 
     async def late_feed(self) -> None:
         """Let the price move by 3 % while only one venue's feed publishes."""
@@ -545,11 +538,11 @@ class Life:
             satoshis = await self._satoshis()
             state = await self.owner.show()
             shown = state["health_ppm"]
-            self._promised = {"show after a fill": (shown, _charged(state["warnings"], state))}
+            self._promised = {"show after a fill": (shown, self._charged(state["warnings"], state))}
             if ether == self._ether():
                 self._promised["a preview"] = (
                     preview["health_ppm"],
-                    _charged([preview["warning"]], state),
+                    self._charged([preview["warning"]], state),
                 )
             else:  # the paid ether had a haircut, so the health has risen since the preview
                 self.checker.note("keepers have collected a loss in ether meanwhile")
@@ -680,6 +673,14 @@ class Life:
             await trio.lowlevel.checkpoint()
 
     # ------------------------------------------------------------------ comparisons
+
+    def _charged(self, warnings: Sequence[str], shown: Mapping[str, Any]) -> float:
+        """Return the health that the charges in some warnings take, if keepers may charge."""
+        contracts = contract_versions.CONTRACT_VERSIONS[self.start.contract_version]
+        if contracts.award_names_price or not self.checker.liquidations():
+            return 0
+        dollars = sum(float(text.replace(",", "")) for text in _CHARGE.findall(" ".join(warnings)))
+        return float(dollars * PPM / shown["requirement_uusd"]) if dollars else 0
 
     async def settle(self) -> float | None:
         """Wait until the owner's changes are final, and return the member's health."""

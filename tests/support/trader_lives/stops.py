@@ -230,6 +230,26 @@ class Stops:
         """Return how often a trigger has closed a position at a venue."""
         return sum(fill.venue == venue for fill in self._fills())
 
+    def unhedged(self) -> int:
+        """Return what triggers and keepers added to the net position, less all later reductions."""
+        fired = {fill.transaction for fill in self._fills()}
+        trades = []
+        for venue in VENUES:
+            chain, contract, held = self._world.chains[venue], self._contract(venue), 0
+            fills = chain.events(contract, FILLED_TOPIC, self._owner.account)
+            ordered = {log["transactionHash"] for log in fills} - fired
+            for log in chain.events(contract, POSITION_TOPIC, self._owner.account, symbol(MARKET)):
+                before, held = held, signed(bytes.fromhex(log["data"][2:]), 0)
+                is_forced = log["transactionHash"] not in ordered
+                trades.append((int(log["blockTimestamp"], 16), held - before, is_forced))
+        net = size = 0
+        for _, change, is_forced in sorted(trades, key=lambda trade: trade[0]):
+            kept = net if net * (net + change) > 0 else 0
+            net += change
+            growth = abs(net) - abs(kept)
+            size = max(0, (size if kept else 0) + (growth if is_forced else min(0, growth)))
+        return size
+
     async def check_fills(self) -> None:
         """Require that each trigger has closed only its own position, once, and that it is told."""
         fills = list(self._fills())
