@@ -148,11 +148,15 @@ class _Batch:
         self.outcome.called |= net.called
 
     def _wait_for_exits(self) -> None:
-        """Let credits expire, debts be written off, and exits become ready."""
+        """Let credits expire, debts be written off, and exits become ready.
+
+        An order at a retired feed is cancelled only after the feed's maximum age, so it ends here.
+        """
         self.net.delay = 0
+        late = ("exit", "close A") if self.net.world.has_retired_feed else ("exit",)
         for seconds in (CREDIT_EXPIRY_S, EXIT_S, CREDIT_EXPIRY_S):
             self.net.let_pass(seconds)
-            self._act(only="exit")
+            self._act(only=late)
             self._check()
 
     def _cause_event(self, view: int) -> None:
@@ -174,9 +178,9 @@ class _Batch:
             case None:
                 pass
 
-    def _act(self, only: str = "") -> None:
+    def _act(self, only: Sequence[str] = ()) -> None:
         for steps, action in list(self.running.items()):
-            if only in ("", action) and next(steps, "ended"):
+            if (not only or action in only) and next(steps, "ended"):
                 del self.running[steps]
                 self.outcome.served[action] += 1
 
