@@ -44,3 +44,9 @@ def test_a_payout_reads_no_other_accounts_balance():
         for count in (200, 2_000)
     )
     assert many < 1.1 * few
+
+
+def test_a_view_does_not_visit_each_pending_close():
+    flood = property_floods.Flood("Perps", "Due")
+    few, many = (property_floods.measure(flood, count, rounds=0).calls for count in (200, 2_000))
+    assert many < 1.1 * few

@@ -67,9 +67,11 @@ class Part(dict[bytes, Request]):
     """The requests of one piece, sorted by account.
 
     `waiting` caches its unanswered requests, with the parts of the nonces that they follow from.
+    `tested` caches the last test of `has_any`, with its result.
     """
 
     waiting: tuple[list[Part[int]], Part[Request]] | None = None
+    tested: tuple[Callable[[Request], bool], bool] | None = None
 
 
 class AccountRecords(Mapping[bytes, Request]):
@@ -104,6 +106,16 @@ class AccountRecords(Mapping[bytes, Request]):
             waiting = {at: one for at, one in part.items() if nonce_of(one) > nonces.get(at, 0)}
             known = part.waiting = answers, Part(waiting)
         return known[1]
+
+    def has_any(self, test: Callable[[Request], bool]) -> bool:
+        """Return whether a request passes a pure test. Only changed pieces are tested again."""
+        for part in self._parts:
+            known = part.tested
+            if known is None or known[0] is not test:
+                known = part.tested = test, any(map(test, part.values()))
+            if known[1]:
+                return True
+        return False
 
     def of(self, accounts: AbstractSet[bytes]) -> list[Request]:
         """Return the requests of some accounts that have one, sorted by account."""

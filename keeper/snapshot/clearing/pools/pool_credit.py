@@ -133,8 +133,7 @@ def _positions_risk(context: Context, spec: ChainSpec) -> int:
 
 def _paying_risk(context: Context, spec: ChainSpec) -> int:
     """Return a venue's risk without its pending openings, which pay no borrowing fee."""
-    due = perps.due_orders(spec, context.tables[spec.id]).values()
-    has_openings = not all(order.terms.closes for order in due)
+    has_openings = perps.has_due_opening(spec, context.tables[spec.id])
     return (_positions_risk if has_openings else _at_risk)(context, spec)
 
 
