@@ -192,9 +192,10 @@ class IndexStore:
         with self._store.cached() as write:
             if deletions != self._deletions or number > self.until:
                 return
+            # Newer versions of SQLite would choose the primary key, and read all rows for each key.
             write.executemany(
-                "DELETE FROM index_logs WHERE chain = ? AND key >= ? AND key < ?"
-                " AND (block, position) < (?, ?)",
+                "DELETE FROM index_logs INDEXED BY index_keys WHERE chain = ?"
+                " AND key >= ? AND key < ? AND (block, position) < (?, ?)",
                 [(self._chain, *keys, *place) for keys, place in replaced.items()],
             )
             self._folded_hash, self.folded_to = table.folded, number
@@ -211,8 +212,8 @@ class IndexStore:
         """Yield (indexed topics after the first, data) of the latest records of one event."""
         name = address + topic
         rows = self._store.read(
-            "SELECT block, key, data FROM index_logs WHERE chain = ? AND block <= ?"
-            " AND key >= ? AND key < ? ORDER BY block, position",
+            "SELECT block, key, data FROM index_logs INDEXED BY index_keys WHERE chain = ?"
+            " AND block <= ? AND key >= ? AND key < ? ORDER BY block, position",
             (self._chain, self.until, name, name + b"\xff" * _WORD_BYTES),
         )
         return iter(sorted({IndexedLog.of_row(*row).topics[1:]: row[2] for row in rows}.items()))

@@ -276,6 +276,21 @@ async def test_a_keeper_continues_from_a_stored_view_whose_root_it_cannot_reprod
     assert all(block.account_root != cut.account_root for block in env.view().header.cut)
 
 
+def test_the_work_of_a_fold_grows_no_faster_than_its_events() -> None:
+    def instructions(events: int) -> int:
+        database, ticks = Store(":memory:"), count()
+        store, block = IndexStore(database, SPEC), BlockRef(SPEC.id, 1, bytes(32))
+        topics = ((OPEN_TOPIC, at.to_bytes(32)) for at in range(events))
+        store.add(1, [Log(block, at, b"", bytes(20), t, b"") for at, t in enumerate(topics)])
+        with database.cached() as connection:
+            connection.set_progress_handler(lambda: next(ticks) < 0, 100)
+        store.fold(1)
+        assert store.folded_to == 1
+        return next(ticks)
+
+    assert instructions(1_000) < 12 * instructions(100)
+
+
 @pytest.mark.parametrize("deleted_from", [0, 5])
 @pytest.mark.parametrize("during_the_fold", [True, False])
 async def test_a_fold_does_not_undo_a_deletion(deleted_from, during_the_fold, monkeypatch) -> None:
