@@ -77,7 +77,7 @@ class OpenGainRun:
         size, move = draw.choice([100_000, 1_000_000]), draw.choice([-0.6, -0.5, -0.3, 0.5])
         net.lend(SMALL, "own lender", 3 * size)
         net.lend(LARGE, "lender", OTHER_POOL)
-        net.wait(4)
+        net.settle()
         size *= 1 if move > 0 else -1
         net.enter((SMALL, "hedge", size), (LARGE, "hedge", -size), (LARGE, "mirror", size))
         net.move_to(net.price * (1 + move), most=0.08)
