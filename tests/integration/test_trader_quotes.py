@@ -19,7 +19,7 @@ from keeper.trader.connection.session import ContractCall
 from tests.integration.test_trader_positions import ETH, folder, net, sizes
 from tests.integration.test_trader_statement import answers
 from tests.support.anvil import anvil_binary
-from tests.support.chains.trader_chains import USD, VENUE
+from tests.support.chains.trader_chains import OTHER_VENUE, USD, VENUE
 
 __all__ = ["answers", "anvil_binary", "folder", "net"]
 pytestmark = pytest.mark.anvil
@@ -75,6 +75,9 @@ def test_a_preview_has_the_exchanges_price_its_impact_and_their_wait(asking, ans
     assert long.impact_uusd == pytest.approx(6_020 * USD * 1_003_010e-9, abs=1)
     assert (long.wait_s, long.spread_uusd, long.price_note) == (EXCHANGE_QUOTE_S, 0, "")
     assert long.liquidation_price_e8 > at_feed.liquidation_price_e8
+    # The chains' gas prices decide which venue a plan takes, so both need a quote.
+    markets = answers["second"]["markets"]
+    markets.append(markets[0] | {"chain": OTHER_VENUE})
     assert asking.plan_position("ETH-USD", "-0.1").expected_s < FEED_QUOTE_S
     line = f"trade account order ETH-USD 2 --chain {VENUE} --dry --api {asking.api[1]}"
     files = ["--network", str(folder), "--key", str(folder / "key")]
