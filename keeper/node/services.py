@@ -79,10 +79,10 @@ class Services:
         """Return the dashboard's table of venues."""
         return [row for rows in self.venues for row in rows()]
 
-    async def run(self, first: int = 0) -> None:
-        """Run the tasks from the index `first` on, until cancelled."""
+    async def run(self) -> None:
+        """Run the tasks until cancelled."""
         async with trio.open_nursery() as nursery:
-            for task in self.tasks[first:]:
+            for task in self.tasks:
                 nursery.start_soon(task)
 
     def close(self) -> None:

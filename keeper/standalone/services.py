@@ -3,7 +3,9 @@
 Most members of a network use neither, so this module imports their code only where it is needed.
 """
 
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -11,7 +13,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from keeper.bridges.settings import bridges_of_home
-from keeper.common.errors import StoreBlockedError, StoreError
+from keeper.common.condition import Condition, Remedy, bad
+from keeper.common.errors import StoreBlockedError, StoreError, first_error
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.node.services import ServiceHost, Services
@@ -50,11 +53,13 @@ def register_when_used(host: ServiceHost, services: Services) -> None:
     Raises:
         ConfigError: a setting of either cannot be used.
     """
-    if uses_services(host.config):
-        register_services(host, services)
-    else:
-        bridges_of_home(host.config)  # a wrong section must fail the start, not the running member
-        services.tasks.append(partial(_run_from_first_account, host, services))
+    own = replace(services, tasks=[])  # it shares everything else with the node
+    with _reporting_damage(host.config, services):
+        if uses_services(host.config):
+            register_services(host, own)
+        else:
+            bridges_of_home(host.config)  # a wrong section must fail the start, not the member
+        services.tasks.append(partial(_run_when_used, host, own))
 
 
 def uses_services(config: Config) -> bool:
@@ -62,14 +67,37 @@ def uses_services(config: Config) -> bool:
     return bool(config.venues) or config.guard.serve_published or _guard_has_work(config)
 
 
-async def _run_from_first_account(host: ServiceHost, services: Services) -> None:
-    while not _guard_has_work(host.config):  # noqa: ASYNC110 another process adds it
-        await trio.sleep(POLL_S)
-    for package in ("guard", "liquidator"):  # loading them here would hold up the consensus
-        await trio.to_thread.run_sync(import_module, f"keeper.{package}.node_service")
-    running = len(services.tasks)
-    register_services(host, services)
-    await services.run(first=running)
+async def _run_when_used(host: ServiceHost, services: Services) -> None:
+    with _reporting_damage(host.config, services):
+        if not services.tasks:
+            while not _guard_has_work(host.config):  # noqa: ASYNC110 another process adds it
+                await trio.sleep(POLL_S)
+            for package in ("guard", "liquidator"):  # loading them would hold up the consensus
+                await trio.to_thread.run_sync(import_module, f"keeper.{package}.node_service")
+            register_services(host, services)
+        await services.run()
+
+
+@dataclass(frozen=True, slots=True)
+class _Damage:
+    error: StoreError
+
+    def conditions(self) -> Iterator[Condition]:
+        cause = f"the guard and the liquidator have stopped: {self.error.what} ({self.error.where})"
+        step = Remedy("Stop the keeper, restore this file from a backup, and start it again.")
+        yield bad("unwritten", "guard", cause, step)
+
+
+@contextmanager
+def _reporting_damage(config: Config, services: Services) -> Iterator[None]:
+    """Turn damage to `guard.db` into an alert, because the committee still needs the member."""
+    try:
+        yield
+    except (StoreError, ExceptionGroup) as raised:
+        error = first_error(raised)
+        if type(error) is not StoreError or error.where != str(config.home / "guard.db"):
+            raise
+        services.reporters.append(_Damage(error))
 
 
 def _guard_has_work(config: Config) -> bool:

@@ -1,8 +1,9 @@
 """The readiness of a network node, and the prices of its fee caps."""
 
 import json
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
@@ -22,7 +23,9 @@ from tests.support.models.clearing import NETWORK, A, B
 PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 
 
-async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_unread(tmp_path):
+@pytest.fixture
+def member(tmp_path):
+    """Return a member's settings, and a function that builds its node."""
     file = tmp_path / "network.json"
     file.write_text(json.dumps(PLAIN.to_json()))
     urls = {chain.id: ("http://127.0.0.1:9",) for chain in PLAIN.chains}
@@ -32,24 +35,60 @@ async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_
     )  # fmt: skip
     settings = config.load(tmp_path / "home")
     spec = network.load(settings.network_file)
-    open_store(settings).close()  # earlier releases left every member an empty guard.db
-    node = Node(settings, spec, keys, TEST_KDF_COST, register_services=register_when_used)
+    return settings, partial(
+        Node, settings, spec, keys, TEST_KDF_COST, register_services=register_when_used
+    )
+
+
+@asynccontextmanager
+async def services_running(node):
     with closing(node.store), closing(node.services), trio.fail_after(60):
-        async with in_background(
-            node.recorder.run, node.services.run
-        ):  # the recorder closes its file when it ends
+        # The recorder closes its file when it ends.
+        async with in_background(node.recorder.run, node.services.run):
             await trio.testing.wait_all_tasks_blocked()
-            assert "guard" not in dict(node.status.health().reasons)
-            assert not node.services.status
-            with closing(open_store(settings)) as store:  # as `keeper guard add` does
-                limits = GuardSettings(10**6, 0, 10**6)
-                store.save_account(GuardedAccount(bytes(20), "removed", limits))
-            while not node.services.rows("guards"):  # noqa: ASYNC110 the node polls
-                await trio.sleep(0.05)
-            assert "guard" in dict(node.status.health().reasons)
-            sections = node.overview.sections(0)
-            assert sections["positions"]["title"] == "My positions"
-            assert "guard" in sections
+            yield node
+
+
+def add_account(settings):
+    with closing(open_store(settings)) as store:  # as `keeper guard add` does
+        store.save_account(GuardedAccount(bytes(20), "removed", GuardSettings(10**6, 0, 10**6)))
+
+
+async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_unread(member):
+    settings, new_node = member
+    open_store(settings).close()  # earlier releases left every member an empty guard.db
+    async with services_running(new_node()) as node:
+        assert "guard" not in dict(node.status.health().reasons)
+        assert not node.services.status
+        add_account(settings)
+        while not node.services.rows("guards"):  # noqa: ASYNC110 the node polls
+            await trio.sleep(0.05)
+        assert "guard" in dict(node.status.health().reasons)
+        sections = node.overview.sections(0)
+        assert sections["positions"]["title"] == "My positions"
+        assert "guard" in sections
+
+
+@pytest.mark.parametrize("when", ["before the start", "without a guard", "under the guard"])
+async def test_a_damaged_database_of_the_guard_raises_an_alert_and_ends_no_member(member, when):
+    settings, new_node = member
+
+    def damage():
+        for suffix in ("", "-wal", "-shm") if when == "under the guard" else ("",):
+            file = settings.home / f"guard.db{suffix}"
+            with file.open("r+b" if file.exists() else "wb") as opened:
+                opened.write(b"x" * max(file.stat().st_size, 4096))
+
+    if when == "before the start":
+        damage()
+    if when == "under the guard":
+        add_account(settings)
+    async with services_running(new_node()) as node:
+        damage()
+        while "unwritten" not in dict(node.status.health().reasons):  # noqa: ASYNC110 it polls
+            await trio.sleep(0.05)
+        assert "guard.db" in dict(node.status.health().reasons)["unwritten"]
+        assert node.overview.sections(0)
 
 
 @pytest.mark.parametrize(
