@@ -365,6 +365,12 @@ class OkxTrading(ExchangeTrading):
         ]  # fmt: skip
 
     async def _is_triggered(self, market: ExchangeMarket, fill: Fill) -> bool:
+        """Look-ups share the rate limit of the guard's own orders, so those are not looked up.
+
+        An owner's id for a stop order is in another field, `algoClOrdId`.
+        """
+        if _GUARDS_ID.fullmatch(fill.client_id):
+            return False
         query = {"instId": market.id, "ordId": fill.order}
         rows = (await self._client.call("privateGetTradeOrder", query))["data"]
         return any(row.get("source") in self._TRIGGERS for row in rows)
