@@ -92,7 +92,7 @@ def test_a_story_survives_a_sample_of_the_sweep_and_some_storms(story):
     ("story", "fault"),
     [
         ("local-rescue", "lag@base@*@15+60"),
-        ("local-rescue", "kill-after@base@eth_sendRawTransaction:573ade81@20+0"),
+        ("local-rescue", "kill-after@base@eth_sendRawTransaction:e55b1e1c@20+0"),
         ("limited-rescue", "quota@arbitrum@*@15+30"),
     ],
 )
