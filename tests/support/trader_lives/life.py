@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
 from keeper.settings import contract_versions
@@ -600,13 +601,20 @@ class Life:
 
     async def _withdraw(self, chain: ChainId, token: str, amount: str) -> None:
         async def request() -> None:
-            before = self.checker.withdrawn(chain, token)
+            before, sizes = self.checker.withdrawn(chain, token), self.checker.sizes()
             pressed = await self.owner.press("withdraw", chain=chain, token=token, amount=amount)
             attempt = await self._ended(pressed)
             steps = attempt.intent.steps if attempt.intent else []
             asked = sum(int(step.terms["amount"]) for step in steps if step.action == "withdraw")
             paid = self.checker.withdrawn(chain, token) - before
-            self.checker.check_effect(attempt, paid >= asked)
+            # "All" shrinks if a later trade needs the tokens. The outcome must then name the rest.
+            has_shrunk = amount == "all" and self.checker.sizes() != sizes
+            parts = (("paid", paid), ("still has", self.checker.balance(chain, token)))
+            is_told = all(
+                f"{verb} {format_units(units, DECIMALS[token])} {token}" in str(attempt)
+                for verb, units in parts
+            )
+            self.checker.check_effect(attempt, paid >= asked or (has_shrunk and is_told))
 
         await self._in_background(request)
 
