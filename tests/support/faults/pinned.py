@@ -130,6 +130,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "hyperliquid-commands": (
         "fee-spike-extreme@arbitrum@eth_call:many-0a1c@2+60",
         "reorg@arbitrum@eth_call:many-c198@2+0",
+        "lag@arbitrum@eth_call:many-fecc@2+60",
     ),
     "order-commands": (
         # The publication fails, or the node lacks the contract.

@@ -70,9 +70,12 @@ async def still_open(
 ) -> list[WalletRequest]:
     """Return the requests that are neither done nor answered by one of the signatures."""
     left = await open_requests(session, requests)
-    unsent = (one.content.chain for one in left if isinstance(one.content, BridgeCall))
-    stale = [chain for chain in session.chains(unsent).values() if chain.head_age.stale]
+    unsent = [one.content for one in left if isinstance(one.content, BridgeCall)]
+    chains = session.chains(call.chain for call in unsent).values()
+    stale = [chain for chain in chains if chain.head_age.stale]
     is_signed = any(not isinstance(one.content, BridgeCall) and one not in left for one in requests)
+    # A repeated command has no request for its stored orders, and must not pay their gas again.
+    is_signed |= len(unsent) == len(left) and any(call.value for call in unsent)
     if stale and (signatures or is_signed):  # the owner has probably sent these transactions
         for chain in stale:
             await _wait_for_a_current_block(session, chain)
