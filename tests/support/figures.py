@@ -81,7 +81,7 @@ def figures_of(
     """
     rows = lines_of(module, *arguments)
     missed = [row for row in rows if not row["ok"]]
-    assert [row for row in missed if row["name"] != known_miss] == []
+    assert all(row["name"] == known_miss for row in missed), missed
     if missed:
         pytest.xfail("{name} is {value:g} {unit}, and the goal is {goal}".format_map(missed[0]))
     return {row["name"].removeprefix(prefix): row["value"] for row in rows}

@@ -138,5 +138,6 @@ def install() -> None:
 
 def go_virtual(start: float, virtual: VirtualClock | None = None) -> VirtualClock:
     """Return a clock for `trio.run` that starts at a unix time and jumps when all tasks wait."""
+    assert trio.to_thread.run_sync is _in_thread, "without `install`, time jumps during threads"
     CLOCKS.virtual, CLOCKS.offset_s = virtual or VirtualClock(), start
     return CLOCKS.virtual

@@ -12,6 +12,8 @@ and is first within its block. Every third loan has an auctioned feed. Half of i
 to the rival, and the others take effect at the feed's cutoff, without a log.
 """
 
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
+
 import io
 import json
 import math
