@@ -10,6 +10,7 @@ FAILED_SEEDS = {
     "health_beside_an_expected_charge": "trader_lives --seeds=12",
     "protection_closes_an_unhedged_side": "trader_lives --seeds=13",
     "close_behind_a_take_profit": "trader_lives --seeds=27",
+    "funding_in_empty_blocks": "trader_lives --seeds=1799528011",
     "look_ups_of_own_orders_reach_a_rate_limit": (
         "faults --story=spot-closing --only=storms --seeds=453:454"
     ),

@@ -157,13 +157,14 @@ class Checker:
 
     def funding(self, sizes: Mapping[ChainId, int]) -> int:
         """Return the µUSD of funding that positions would have paid since their markets began."""
-        getter = "funding_index(bytes32)", symbol(MARKET)
-        return sum(
-            size
-            * self._world.chains[venue].read_signed(self._contract(venue, "Perps"), *getter)
-            // 10**12
-            for venue, size in sizes.items()
-        )
+        return sum(size * self._funding_index(venue) // 10**12 for venue, size in sizes.items())
+
+    def _funding_index(self, venue: ChainId) -> int:
+        """The index grows in empty blocks too, which `read_signed` does not see."""
+        data = encode_call("Perps", "funding_index", symbol(MARKET))
+        call = {"to": to_hex(self._contract(venue, "Perps")), "data": to_hex(data)}
+        answer = self._world.chains[venue].call("eth_call", call, "latest")
+        return signed(bytes.fromhex(answer[2:]), 0)
 
     def liquidations(self) -> int:
         """Return how many awards against the account were executed."""
