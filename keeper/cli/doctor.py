@@ -190,7 +190,7 @@ async def _examine_services(
         from keeper.network.doctor.books import check_books
 
         add(*await check_books(session_of(settings), spec, settings.quotes))
-    if settings.standalone or (spec is not None and uses_services(settings)):
+    if settings.standalone or (spec is not None and (settings.venues or uses_services(settings))):
         from keeper.guard import doctor as guard_doctor
         from keeper.liquidator import doctor as liquidator_doctor
 

@@ -10,12 +10,13 @@ flash loan available. A step's `numbers` and `blobs` are its named integer and b
 from collections.abc import Iterable, Mapping
 
 from keeper.common.units import PPM
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from policies.api import Act, Decision, MarketView, PlanStep, Price, Task
 
 MAX_LOSS_PPM = 50_000
 """The largest loss against the view's price that a sale may accept."""
 MAX_SWAPS = 2
-MAX_ACTS = 16
+MAX_ACTS = MAX_IN_FLIGHT
 """Acts under way at once: the number of transactions that an account can have pending."""
 
 

@@ -1,6 +1,6 @@
 """Read the balances of the keeper's accounts on each chain, and how much gas each needs.
 
-This serves `keeper wallet`.
+This serves `keeper wallet`, also in a member, which loads the guard only if it has one.
 """
 
 from collections import Counter
@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -29,24 +30,22 @@ from keeper.common.hex_input import read_address
 from keeper.common.storage.store import Store
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.inspection import open_ledger
-from keeper.guard.orders.model import Order
-from keeper.guard.rescue import Rescue, RescueState
-from keeper.guard.setup.routes import routes_to_exchange
-from keeper.guard.store import GuardStore
-from keeper.liquidator.limits import MAX_ACTS
-from keeper.liquidator.scores import stored_gas_wei
 from keeper.node.monitoring import gas_balance
 from keeper.node.wallet_token import WalletToken
 from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.transactions.ledger import TransactionLedger, stored_gas_estimates
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.sessions.session import Session
 from keeper.transactions.signing.accounts import ACCOUNT_NAMES
 from keeper.venues.kinds import kind_of
 from keeper.venues.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
 from keeper.venues.loans.protocols import lending_protocol
 from keeper.venues.port import outputs
+
+if TYPE_CHECKING:
+    from keeper.guard.orders.model import Order
+    from keeper.guard.rescue import Rescue
 
 ROLE_BY_ACCOUNT_NAME = {name: role for role, name in ACCOUNT_NAMES.items()}
 RESERVE_ACTIONS = 10
@@ -181,6 +180,11 @@ def _read_guard(settings: Config, transfers_of: bytes = b"") -> _GuardUse:
     use, path = _GuardUse(), settings.home / "guard.db"
     if not path.exists():
         return use
+    from keeper.guard.inspection import open_ledger
+    from keeper.guard.rescue import RescueState
+    from keeper.guard.setup.routes import routes_to_exchange
+    from keeper.guard.store import GuardStore
+
     with closing(GuardStore(Store(path, read_only=True))) as store, ExitStack() as stack:
         ledger, orders = open_ledger(settings, stack), store.orders()
         for rescue in store.rescues():
@@ -365,8 +369,10 @@ def _gas_need(
     )
     if liquidates and chain in FACTS:  # in a crash, all the acts that can be pending are
         need = GasNeed(chain, holding.native, gas(), price, fees.rollup_fee(gas()))
-        duties = max(duties, MAX_ACTS * need.crash_wei)
+        duties = max(duties, MAX_IN_FLIGHT * need.crash_wei)
     if holding.name == "operator" and local_venues:
+        from keeper.liquidator.scores import stored_gas_wei
+
         # A node demands about twice a pending transaction's fee in advance.
         duties += 2 * stored_gas_wei(settings.store_file, local_venues)
     if not settings.standalone:

@@ -20,6 +20,7 @@ from keeper.common.units import ChainId
 from keeper.node.services import ServiceHost, Services
 from keeper.settings.config import Config
 from keeper.transactions.request import SenderRole
+from keeper.venues.settings import venues_of
 
 if TYPE_CHECKING:
     from keeper.guard.node_service import GuardService
@@ -57,14 +58,16 @@ def register_when_used(host: ServiceHost, services: Services) -> None:
     with _reporting_damage(host.config, services):
         if uses_services(host.config):
             register_services(host, own)
-        else:
-            bridges_of_home(host.config)  # a wrong section must fail the start, not the member
+        else:  # a wrong section must fail the start, not the running member
+            bridges_of_home(host.config)
+            venues_of(host.config.venues, str(host.config.home / "keeper.toml"))
         services.tasks.append(partial(_run_when_used, host, own))
 
 
 def uses_services(config: Config) -> bool:
     """Return whether a home has work for the guard or a liquidator."""
-    return bool(config.venues) or config.guard.serve_published or _guard_has_work(config)
+    liquidates = any(row.get("liquidate", True) for row in config.venues.values())
+    return liquidates or config.guard.serve_published or _guard_has_work(config)
 
 
 async def _run_when_used(host: ServiceHost, services: Services) -> None:

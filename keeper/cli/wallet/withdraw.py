@@ -30,7 +30,6 @@ from keeper.cli.wallet.claims import (
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId
-from keeper.guard.wiring import request_balance_refresh
 from keeper.network.claims import ClaimKind
 from keeper.node.wallet_token import NATIVE
 from keeper.settings import config, keys
@@ -124,11 +123,8 @@ async def withdraw(
     rows = await request_margins(withdrawals, wait=False)
     rows += [await collect(settings, own_keys, claim, recipient) for claim in collected]
     rows += await _send_all(settings, own_keys, planned, recipient)
-    try:
-        request_balance_refresh(settings)
-    except StoreError as error:
-        text = f"A running guard may count the withdrawn funds for some minutes: {error}"
-        console(err=True).print(text, markup=False)
+    if (settings.home / "guard.db").exists():
+        _tell_the_guard(settings)
     if wait:
         rows += await request_margins(withdrawals, wait=True)
     if as_json:
@@ -143,6 +139,16 @@ async def withdraw(
     is_unfinished |= not (wait or all(one.is_whole for one in withdrawals))
     if unread.keys() & set(chains) or is_unfinished or any(row["error"] for row in rows):
         raise typer.Exit(1)
+
+
+def _tell_the_guard(settings: config.Config) -> None:
+    from keeper.guard.wiring import request_balance_refresh  # most members have no guard
+
+    try:
+        request_balance_refresh(settings)
+    except StoreError as error:
+        text = f"A running guard may count the withdrawn funds for some minutes: {error}"
+        console(err=True).print(text, markup=False)
 
 
 def _print_obstacles(

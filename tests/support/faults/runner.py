@@ -49,7 +49,6 @@ _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _Trace = tuple[list[Sent], frozenset[int]]
 """A run's requests, and the seconds at which its incident was not handled."""
 _NO_TRACE: _Trace = [], frozenset()
-_IMPORTED_LATE = "keeper.chain.trio_web3", "keeper.cli.guard.app"
 
 
 class Case(NamedTuple):
@@ -361,8 +360,9 @@ def _configure_logs(world: World | None) -> None:
 def import_shared_modules() -> None:
     """Import what the product imports on first use, so that no copy of this process has to."""
     receivers_of(["json://127.0.0.1"])  # Apprise's plug-ins
-    for module in _IMPORTED_LATE:
-        import_module(module)
+    import_module("keeper.chain.trio_web3")
+    if "keeper.guard" in sys.modules:  # a change of the guard must not repeat the network's stories
+        import_module("keeper.cli.guard.app")
 
 
 def new_world(stack: AsyncExitStack) -> World:

@@ -51,6 +51,7 @@ import keeper.cli.network.app
 import keeper.cli.network.join
 import keeper.cli.run
 import keeper.cli.status
+import keeper.cli.wallet.app
 from keeper.network.node import Node
 from keeper.settings import config, home, network
 
