@@ -4,7 +4,8 @@
     ├── LocalError           a bug or an operator's mistake: stop and report a remedy
     │   ├── ConfigError      a file, a flag or the environment is invalid
     │   ├── KeyFileError     a key cannot be read, decrypted or trusted
-    │   ├── StoreError       the database is corrupt or has an unsupported version
+    │   ├── StoreError       the database is corrupt or cannot be used
+    │   │   ├── StoreVersionError    a newer release has written it
     │   │   └── StoreBlockedError    the disk is full, or another program has locked the database
     │   └── UnreachableError a service that this node depends on does not respond
     └── RemoteFault          a peer, a chain or a plug-in violated the protocol
@@ -51,7 +52,11 @@ class KeyFileError(LocalError):
 
 
 class StoreError(LocalError):
-    """The database is corrupt or has an unsupported version."""
+    """The database is corrupt or cannot be used."""
+
+
+class StoreVersionError(StoreError):
+    """A newer release has written the database."""
 
 
 class StoreBlockedError(StoreError):

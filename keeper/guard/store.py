@@ -118,9 +118,8 @@ class GuardStore:
 
     def orders(self) -> dict[bytes, SignedOrder]:
         """Return all unwind orders by account key."""
-        decode = msgspec.msgpack.Decoder(SignedOrder, strict=False).decode
         rows = self._store.read("SELECT ward, body FROM guard_order")
-        return {key: decode(body) for key, body in rows}
+        return {key: self._store.decode(SignedOrder, body) for key, body in rows}
 
     def save_order(self, account: GuardedAccount, signed: SignedOrder) -> None:
         """Store an unwind order in place of the previous one."""
@@ -148,9 +147,7 @@ class GuardStore:
         """Return all protection orders and bridge orders by account key, oldest first."""
         orders: dict[bytes, list[model.SignedProtectOrder[model.Order]]] = {}
         for key, body in self._store.read("SELECT account, body FROM guard_signed ORDER BY number"):
-            from keeper.guard.orders.typed_data import loads  # only for a keeper that has orders
-
-            orders.setdefault(key, []).append(loads(body))
+            orders.setdefault(key, []).append(self._signed(body))
         return orders
 
     def save_signed(
@@ -212,13 +209,14 @@ class GuardStore:
 
     def known_loans(self) -> dict[OrderKey, KnownLoan]:
         """Return the loan that each stop loss is for."""
-        decode = msgspec.msgpack.Decoder(KnownLoan, strict=False).decode
         earlier = self._store.read(
             "SELECT account, digest, loan.body FROM guard_known_loan loan"
             " JOIN guard_signed USING (account)"
         )
         rows = *earlier, *self._store.read("SELECT account, digest, body FROM guard_stop_loan")
-        return {(account, digest): decode(body) for account, digest, body in rows}
+        return {
+            (account, digest): self._store.decode(KnownLoan, body) for account, digest, body in rows
+        }
 
     def save_known_loan(self, key: OrderKey, loan: KnownLoan | None) -> None:
         """Store or forget a stop loss's loan. Only other connections see a new `version`."""
@@ -277,10 +275,10 @@ class GuardStore:
 
         Their allowances may remain, and a reorg can make them valid again.
         """
-        from keeper.guard.orders.typed_data import loads
-
         query = "SELECT body, block FROM guard_ended WHERE owner = ? ORDER BY number"
-        return {loads(body).order: block for body, block in self._store.read(query, (owner,))}
+        return {
+            self._signed(body).order: block for body, block in self._store.read(query, (owner,))
+        }
 
     def all_ended(self, *, with_uncancelled: bool = False) -> list[EndedOrder]:
         """Return the ended orders of all kinds and owners, except those that are stored again."""
@@ -292,14 +290,13 @@ class GuardStore:
         if not (signed or unwinds):
             return []
         from keeper.guard.orders.ended import EndedOrder
-        from keeper.guard.orders.typed_data import loads
 
         ended = []
         for body, block in signed:
-            terms = (order := loads(body).order).terms
+            terms = (order := self._signed(body).order).terms
             ended.append(EndedOrder(order, terms.owner, terms.chain, terms.until, block))
         for body, chain, block in unwinds:
-            unwind = msgspec.msgpack.decode(body, type=SignedOrder, strict=False)
+            unwind = self._store.decode(SignedOrder, body)
             ended.append(EndedOrder(unwind, unwind.order.owner, chain, unwind.order.until, block))
         return [one for one in ended if with_uncancelled or one.block != UNCANCELLED]
 
@@ -322,9 +319,14 @@ class GuardStore:
         """Return all stored rescues, oldest first."""
         return self._read(Rescue, "SELECT body FROM guard_rescue ORDER BY number")
 
+    def _signed(self, text: str) -> model.SignedProtectOrder[model.Order]:
+        from keeper.guard.orders.typed_data import loads
+
+        with self._store.decoding():
+            return loads(text)
+
     def _read[T](self, kind: type[T], query: str, *arguments: object) -> list[T]:
-        decode = msgspec.msgpack.Decoder(kind, strict=False).decode
-        return [decode(body) for (body,) in self._store.read(query, arguments)]
+        return [self._store.decode(kind, body) for (body,) in self._store.read(query, arguments)]
 
 
 def encode(record: object) -> bytes:

@@ -23,8 +23,10 @@ from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
+import msgspec
+
 from keeper import __version__
-from keeper.common.errors import StoreBlockedError, StoreError
+from keeper.common.errors import StoreBlockedError, StoreError, StoreVersionError
 from keeper.common.storage import disk_reserve
 
 _SCHEMA_TABLE = (
@@ -118,6 +120,21 @@ class Store:
                 remedy="check the disk, or restore the file from a backup",
             ) from error
 
+    @contextmanager
+    def decoding(self) -> Iterator[None]:
+        """Report a value that cannot be decoded as a `StoreError`. SQLite has no checksums."""
+        try:
+            yield
+        except (ValueError, msgspec.DecodeError) as error:
+            raise StoreError(
+                f"a record is damaged: {error}", where=self.path, remedy="restore a backup"
+            ) from error
+
+    def decode[T](self, kind: type[T], body: bytes) -> T:
+        """Return the MessagePack record of a row, or raise `StoreError`."""
+        with self.decoding():
+            return msgspec.msgpack.decode(body, type=kind, strict=False)
+
     def table(
         self,
         name: str,
@@ -169,7 +186,7 @@ class Store:
         while stored != version:
             step = next((step for step in sorted(steps) if step[0] == stored), None)
             if step is None:
-                raise StoreError(
+                raise StoreVersionError(
                     f"tables of {name!r} have version {stored}, this program knows {version}",
                     where=self.path,
                     remedy="a newer release wrote them: run that one or a later one",

@@ -78,9 +78,10 @@ class LiquidationWatch:
     def __init__(self, chain: Chain, database: Store, clock: Clock) -> None:
         self._chain, self._database, self._clock = chain, database, clock
         database.table("guard_seen", 1, _TABLE, added=True)
-        decode = msgspec.msgpack.Decoder(_SeenLoan, strict=False).decode
         rows = database.read("SELECT key, body FROM guard_seen WHERE chain = ?", (chain.id,))
-        self._seen: dict[bytes, _SeenLoan] = {key: decode(body) for key, body in rows}
+        self._seen: dict[bytes, _SeenLoan] = {
+            key: database.decode(_SeenLoan, body) for key, body in rows
+        }
         self._searches: dict[Hashable, _Search] = {}
         """By its key, each loan's newest search. One from before an outage can go on beside it."""
         self._events: list[LiquidationEvent] = []

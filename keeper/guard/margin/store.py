@@ -47,7 +47,7 @@ class MarginStore:
     def groups(self) -> list[HedgeGroup]:
         """Return all groups."""
         rows = self._store.read("SELECT body FROM guard_pair ORDER BY rowid")
-        groups = (msgspec.msgpack.decode(body, type=HedgeGroup) for (body,) in rows)
+        groups = (self._store.decode(HedgeGroup, body) for (body,) in rows)
         sales = dict(self._store.read("SELECT id, sold FROM guard_sale"))
         return [group.after_sales(Decimal(sales.get(group.id, 0))) for group in groups]
 

@@ -9,6 +9,7 @@ import pytest
 import trio
 import trio.testing
 
+from keeper.common.errors import StoreError
 from keeper.common.units import symbol
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.wiring import open_store
@@ -89,6 +90,21 @@ async def test_a_damaged_database_of_the_guard_raises_an_alert_and_ends_no_membe
             await trio.sleep(0.05)
         assert "guard.db" in dict(node.status.health().reasons)["unwritten"]
         assert node.overview.sections(0)
+
+
+async def test_a_damaged_record_ends_no_member_but_a_newer_release_fails_its_start(member):
+    settings, new_node = member
+    add_account(settings)
+    with closing(open_store(settings)) as store, store.database.durable() as rows:
+        rows.execute("UPDATE guard_ward SET body = substr(body, 1, 9)")
+    async with services_running(new_node()) as node:
+        while "unwritten" not in dict(node.status.health().reasons):  # noqa: ASYNC110 it polls
+            await trio.sleep(0.05)
+        assert "a record is damaged" in dict(node.status.health().reasons)["unwritten"]
+    with closing(open_store(settings)) as store, store.database.durable() as rows:
+        rows.execute("UPDATE schema SET version = 99")
+    with pytest.raises(StoreError, match="a newer release"):
+        new_node()
 
 
 @pytest.mark.parametrize(
