@@ -27,8 +27,12 @@ async def answer_with_key(session: Session, secret: bytes, request: WalletReques
         RemoteFault: the chain cannot be read.
         ValueError: its transaction had no effect.
     """
+    call = request.content
+    # A node that lagged when the requests were listed may now show an earlier run's payment.
+    if isinstance(call, BridgeCall) and call.value and not await open_requests(session, [request]):
+        return None
     session.report(request.text)
-    if isinstance(call := request.content, BridgeCall) and not call.value:
+    if isinstance(call, BridgeCall) and not call.value:
         sender = session.sender(call.chain, secret)
         if sender.is_noted(BatchCall(call.to, call.data)):
             # An interrupted command's transaction may have been mined before this request was
