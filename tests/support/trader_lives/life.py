@@ -608,7 +608,8 @@ class Life:
             asked = sum(int(step.terms["amount"]) for step in steps if step.action == "withdraw")
             paid = self.checker.withdrawn(chain, token) - before
             # "All" shrinks if a later trade needs the tokens. The outcome must then name the rest.
-            has_shrunk = amount == "all" and self.checker.sizes() != sizes
+            now = self.checker.sizes()
+            has_shrunk = amount == "all" and any(abs(now[at]) > abs(sizes.get(at, 0)) for at in now)
             parts = (("paid", paid), ("still has", self.checker.balance(chain, token)))
             is_told = all(
                 f"{verb} {format_units(units, DECIMALS[token])} {token}" in str(attempt)
