@@ -11,6 +11,7 @@ FAILED_SEEDS = {
     "protection_closes_an_unhedged_side": "trader_lives --seeds=13",
     "close_behind_a_take_profit": "trader_lives --seeds=27",
     "funding_in_empty_blocks": "trader_lives --seeds=1799528011",
+    "debt_behind_a_transfer_of_stranded_coins": "campaign --seeds=1799528119",
     "look_ups_of_own_orders_reach_a_rate_limit": (
         "faults --story=spot-closing --only=storms --seeds=453:454"
     ),
