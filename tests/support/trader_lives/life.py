@@ -601,7 +601,8 @@ class Life:
 
     async def _withdraw(self, chain: ChainId, token: str, amount: str) -> None:
         async def request() -> None:
-            before, sizes = self.checker.withdrawn(chain, token), self.checker.sizes()
+            before = self.checker.withdrawn(chain, token)
+            sizes = self.checker.sizes()
             pressed = await self.owner.press("withdraw", chain=chain, token=token, amount=amount)
             attempt = await self._ended(pressed)
             steps = attempt.intent.steps if attempt.intent else []
@@ -610,11 +611,9 @@ class Life:
             # "All" shrinks if a later trade needs the tokens. The outcome must then name the rest.
             now = self.checker.sizes()
             has_shrunk = amount == "all" and any(abs(now[at]) > abs(sizes.get(at, 0)) for at in now)
-            parts = (("paid", paid), ("still has", self.checker.balance(chain, token)))
-            is_told = all(
-                f"{verb} {format_units(units, DECIMALS[token])} {token}" in str(attempt)
-                for verb, units in parts
-            )
+            paid_text = f"paid {format_units(paid, DECIMALS[token])} {token}"
+            rest = format_units(self.checker.balance(chain, token), DECIMALS[token])
+            is_told = paid_text in str(attempt) and f"still has {rest} {token}" in str(attempt)
             self.checker.check_effect(attempt, paid >= asked or (has_shrunk and is_told))
 
         await self._in_background(request)
