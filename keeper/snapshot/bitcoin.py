@@ -9,8 +9,7 @@ Bitcoin has no events, so the keeper derives them: the vault's current committee
 coins, and their total (held).
 """
 
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from keeper.chain.index.table import Table
@@ -20,9 +19,7 @@ from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.committee import group_key_of
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot.decision_fields import payment_of
-from keeper.snapshot.decisions import Context, Decision
-from keeper.snapshot.outstanding import is_used
+from keeper.snapshot.decisions import Context
 
 
 def min_payment(spec: ChainSpec) -> int:
@@ -90,42 +87,23 @@ def stranded_balance(context: Context, spec: ChainSpec, account: bytes) -> int:
     if not spec.ledger or (table := context.tables.get(spec.id)) is None:
         return 0
     keys = signing_keys(context.network, context.tables, context.epoch, spec, table)
-    return 0 if keys is None else _stranded(spec, table, keys, account)
+    if keys is None:
+        return 0
+    held = balance(spec, table, account, spec.tokens[0].address)
+    return max(0, held - signable_amount(spec, table, keys, account))
 
 
-def _stranded(spec: ChainSpec, table: Table, keys: frozenset[bytes], account: bytes) -> int:
+def signable_amount(
+    spec: ChainSpec, table: Table, keys: frozenset[bytes] | None, account: bytes
+) -> int:
+    """Return the most that an account's coins under the `signing_keys` pay at the highest fee."""
     from keeper.chain.bitcoin.ledger import COINS_TOPIC, INPUT_VSIZE, SPEND_VSIZE, decode_coins
     from keeper.chain.bitcoin.networks import NETWORKS
 
     rate = NETWORKS[spec.ledger].stress_rate
     coins = decode_coins(table.get(spec.vault, COINS_TOPIC, account) or b"")
-    worth = sum(max(0, coin.value - INPUT_VSIZE * rate) for coin in coins if coin.committee in keys)
-    payable = max(0, worth - SPEND_VSIZE * rate)
-    return max(0, balance(spec, table, account, spec.tokens[0].address) - payable)
-
-
-def stranded_collateral(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], epoch: int, in_flight: Sequence[Decision]
-) -> Iterator[tuple[bytes, Leg]]:
-    """Yield each account with the negative collateral that removes its stranded coins.
-
-    They can pay no loss, so they must neither secure a position nor keep a debt from being bad.
-    The coins of a payment in flight stay, because it may have been signed in time.
-    """
-    for spec in network.chains:
-        if not spec.ledger or (table := tables.get(spec.id)) is None:
-            continue
-        from keeper.chain.bitcoin.ledger import COINS_TOPIC  # slow import
-
-        keys, paying = signing_keys(network, tables, epoch, spec, table), Counter[bytes]()
-        for decision in in_flight:
-            is_payment = decision.chain == spec.id and decision.kind in ("Release", "Transfer")
-            if is_payment and not is_used(decision, tables):
-                paying[payment_of(decision).account] += payment_of(decision).amount
-        for (account,), _ in table.records(spec.vault, COINS_TOPIC):
-            if keys and (lost := _stranded(spec, table, keys, account) - paying[account]) > 0:
-                asset = spec.tokens[0].asset
-                yield account, Leg(spec.id, spec.vault, asset, LegKind.COLLATERAL, -lost)
+    values = (coin.value for coin in coins if keys is None or coin.committee in keys)
+    return max(0, sum(max(0, value - INPUT_VSIZE * rate) for value in values) - SPEND_VSIZE * rate)
 
 
 def usual_age_s(spec: ChainSpec) -> int:

@@ -5,9 +5,9 @@ Legs are read at the cut, the final block of each chain that the keepers agreed 
     parent's tables ─┐
     tables at the cut ┴─▶ changed records ─▶ accounts ─▶ legs ─▶ corrections ─▶ dust filter
 
-Corrections undo forged transfers (clearing/recovery.py) and remove stranded coins (bitcoin.py). The
-dust filter drops accounts that hold almost nothing (dust.py). The incremental read gives the same
-legs as a full read.
+Corrections undo forged transfers (clearing/recovery.py) and remove stranded coins (stranded.py).
+The dust filter drops accounts that hold almost nothing (dust.py). The incremental read gives the
+same legs as a full read.
 A transfer is forged if it was signed with a stolen committee key and not agreed in consensus.
 """
 
@@ -141,12 +141,7 @@ def _adjusted(
 ) -> tuple[Leg, ...]:
     """Return an account's legs after corrections, the dust filter, releases and clamping."""
     if corrections := sources.corrections.get(account):
-        by_key = {leg.key: leg for leg in legs}
-        for change in corrections:
-            existing = by_key.pop(change.key, replace(change, size=0))
-            if existing.size + change.size > 0:
-                by_key[change.key] = replace(existing, size=existing.size + change.size)
-        legs = tuple(leg for _, leg in sorted(by_key.items()))
+        legs = corrected(legs, corrections)
     if sources.dust is not None:
         legs = sources.dust.apply(legs)
     if releases := sources.releases.get(account):
@@ -154,6 +149,16 @@ def _adjusted(
     if any(leg.size > MAX_LEG or abs(leg.quote) > MAX_LEG for leg in legs):
         return tuple(replace(leg, size=_clamp(leg.size), quote=_clamp(leg.quote)) for leg in legs)
     return legs
+
+
+def corrected(legs: Iterable[Leg], corrections: Iterable[Leg]) -> tuple[Leg, ...]:
+    """Return an account's legs after changes of its collateral, which never becomes negative."""
+    by_key = {leg.key: leg for leg in legs}
+    for change in corrections:
+        existing = by_key.pop(change.key, replace(change, size=0))
+        if existing.size + change.size > 0:
+            by_key[change.key] = replace(existing, size=existing.size + change.size)
+    return tuple(leg for _, leg in sorted(by_key.items()))
 
 
 def _clamp(number: int) -> int:

@@ -2,7 +2,8 @@
 
     sealed ──▶ outstanding ──▶ used (its contract's events show it)
                            ├─▶ expired (its chain's clock is past it at the cut)
-                           └─▶ dropped (its request is cancelled or replaced at the cut)
+                           └─▶ dropped (its request is cancelled or replaced at the cut, or
+                               no coins can pay it: settlement/stranded.py)
 
 An outstanding decision counts against its account, so nothing can be spent twice between sealing
 and execution.

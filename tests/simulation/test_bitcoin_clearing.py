@@ -30,6 +30,7 @@ from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import balance
 from keeper.devnet.nodes.litecoind import CHAIN, LEDGER, UNITS_PER_COIN, ledger_spec, with_litecoin
+from keeper.flows.certified_state import CertifiedState
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.network.epoch.member import rules
 from keeper.settings.network import Feed
@@ -140,6 +141,11 @@ class CoinEnv(ClearingEnv):
         for decision in decisions:
             if decision.chain != CHAIN:
                 self.bring(decision)
+
+    def certified(self) -> CertifiedState:
+        """Return the state that a trader's commands read. A snapshot has a view's header."""
+        tables = {chain: model.table for chain, model in self.chains.items()}
+        return CertifiedState(WITH_COINS, self.snapshot, self.snapshot.state, tables, ())
 
     def held(self, account: bytes) -> int:
         rows = decode_coins(self.coins.table.get(VAULT, COINS_TOPIC, account) or b"")

@@ -1,6 +1,5 @@
 """Bitcoin payments: change, deposit depth, fee reserves and fee increases."""
 
-from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -9,7 +8,6 @@ from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate, fee_rates
 from keeper.contracts.records.positions import pool_account
-from keeper.flows.certified_state import CertifiedState
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
 from keeper.snapshot.clearing import balances
@@ -350,50 +348,6 @@ def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch):
     assert (len(chains), chains.count(A)) == (2, 1)
 
 
-def with_stranded_coins():
-    env = clearing.CoinEnv()
-    env.deposit(HOUSE, B, 1_000_000 * USD)
-    env.pay_in(200 * COIN)
-    env.views(3)
-    for epoch, key in enumerate(KEYS, 1):
-        event = "EpochInstalled(uint32,uint256,bytes32,address[])"
-        env.chains[A].log("Committee", event, [epoch.to_bytes(32)], ["bytes32"], key)
-        env.coins.asked.append(NewKey(epoch, key))
-    env.setting = replace(env.setting, epoch=3)
-    return env
-
-
-def test_a_debt_that_only_coins_under_a_retired_key_secure_is_written_off():
-    env = with_stranded_coins()
-    env.deposit(INSURANCE, B, 1_000 * USD)
-    env.chains[B].add_realised(ALICE, -72 * USD)
-    env.chains[B].add_realised(HOUSE, 72 * USD)
-    for _ in range(3):
-        env.view(skip=4)
-    assert {one.fields[0] for one in env.sealed if one.kind == "Transfer"} == {INSURANCE}
-
-
-@pytest.mark.parametrize("kind", ["Credit", "Release", "Transfer"])
-def test_coins_under_a_retired_key_back_no_new_decision(kind):
-    env = with_stranded_coins()
-    if kind == "Credit":
-        env.request_credit(ALICE, 4_000 * USD)
-    elif kind == "Release":
-        env.coins.asked.append(WithdrawalRequest(ALICE, COIN, PAYEE, 1))
-    else:
-        env.chains[B].add_realised(ALICE, -72 * USD)
-        # Without a position, the debt would be written off.
-        env.chains[B].set_position(ALICE, ETH, E8, -2_000 * USD)
-
-    def is_decided():
-        env.view(skip=4)
-        return any((one.kind, one.fields[0]) == (kind, ALICE) for one in env.sealed)
-
-    assert not is_decided()
-    env.pay_in(200 * COIN, key=2)
-    assert any(is_decided() for _ in range(3))
-
-
 def with_an_unmined_release():
     env = opened(300 * COIN)
     env.views(4)  # the deposit matures
@@ -408,9 +362,7 @@ def test_coins_of_an_unmined_release_do_not_postpone_a_liquidation():
     env.prices[ETH] -= equity * 2 // 3 * 100 // 30  # the loss takes all the coins that stay
     assert not env.view().margins[ALICE].healthy
     assert env.competition.tasks
-    tables = {chain: model.table for chain, model in env.chains.items()}
-    shown = CertifiedState(clearing.WITH_COINS, None, env.snapshot.state, tables, ())
-    assert shown.legs(ALICE) == env.snapshot.legs[ALICE]
+    assert env.certified().legs(ALICE) == env.snapshot.legs[ALICE]
 
 
 def test_an_account_that_withdraws_all_its_coins_keeps_its_place_until_they_are_mined():

@@ -117,13 +117,14 @@ class LossLedger:
             _advanced.appendleft((self, key, dict(tables), after))
         if not clocks:
             return after
-        unexpired, expired = [], []
-        for transfer in after.pending:
-            if clocks.get(transfer.chain, 0) <= transfer.expiry:
-                unexpired.append(transfer)
-            else:
-                expired.append(transfer)
-        return replace(after, pending=tuple(unexpired), owed_in_kind=after._owed_after(expired))
+        expired = {one.leaf for one in after.pending if clocks.get(one.chain, 0) > one.expiry}
+        return after.without(expired)
+
+    def without(self, leaves: Container[bytes]) -> LossLedger:
+        """Return the ledger without these pending transfers, whose amounts stay owed."""
+        ended = (transfer for transfer in self.pending if transfer.leaf in leaves)
+        pending = tuple([transfer for transfer in self.pending if transfer.leaf not in leaves])
+        return replace(self, pending=pending, owed_in_kind=self._owed_after(ended))
 
     def _with_executions(self, tables: Tables) -> LossLedger:
         entries: list[tuple[Key, int]] = []

@@ -10,6 +10,7 @@ from keeper.chain.bitcoin.ledger import (
     VAULT_KEY_TOPIC,
     VaultUtxo,
 )
+from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY
 from keeper.common.legs import Leg, LegKind
@@ -18,6 +19,7 @@ from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot import bitcoin
 from keeper.snapshot.decisions import AgreedPrice, Decision
+from keeper.snapshot.settlement.stranded import StrandedCoins
 from tests.support.bitcoin.model import CHAIN
 from tests.support.models.clearing import (
     E8,
@@ -87,18 +89,18 @@ def test_the_fee_reserve_pays_298_virtual_bytes_at_200_satoshis():
 def test_a_balance_counts_as_far_as_coins_with_a_signing_key_can_pay_it(coins, view, counted):
     inputs = holding(*(coin(*entry) for entry in coins), **view)
     assert bitcoin.stranded_balance(inputs, LEDGER, trader(0)) == LEG.size - counted
-    removed = bitcoin.stranded_collateral(NETWORK, inputs.tables, inputs.epoch, ())
+    removed = StrandedCoins(NETWORK, inputs.tables, inputs.epoch, {}).corrections(())
     lost = [(trader(0), replace(LEG, size=counted - LEG.size))]
     assert list(removed) == (lost if counted < LEG.size else [])
 
 
-@pytest.mark.parametrize(("paid", "removed"), [(30_000, [-70_000]), (100_000, [])])
-def test_the_coins_of_a_payment_in_flight_are_not_removed_as_stranded(paid, removed):
-    inputs, token = holding(coin(200_000, 4)), LEDGER.tokens[0].address
-    payment = (trader(0), trader(1), token, paid, 0, NOW)
+@pytest.mark.parametrize(("value", "ends"), [(559_600, False), (559_599, True)])
+def test_a_decision_ends_if_its_coins_lack_more_than_the_largest_fee(value, ends):
+    inputs, token = holding(coin(UNIT, 4), coin(value, 5)), LEDGER.tokens[0].address
+    payment = (trader(0), trader(1), token, 500_000 + (1 + MAX_FEE_BUMPS) * 59_600, 0, NOW)
     transfer = Decision("Transfer", CHAIN, LEDGER.vault, b"", bytes(32), payment)
-    found = bitcoin.stranded_collateral(NETWORK, inputs.tables, inputs.epoch, [transfer])
-    assert [leg.size for _, leg in found] == removed
+    coins = StrandedCoins(NETWORK, inputs.tables, inputs.epoch, {})
+    assert coins.unpayable([transfer]) == (transfer,) * ends
 
 
 @pytest.mark.parametrize(
