@@ -15,7 +15,12 @@ from tests.support.campaign.open_gains import OpenGainRun
 from tests.support.campaign.paths import CRASH_DAYS, crash_day
 from tests.support.campaign.powerful import POWER_PROPERTIES, POWERFUL_RUNS
 from tests.support.campaign.reports import RACE_PROPERTIES, RaceRun
-from tests.support.campaign.shortfalls import SHORTFALL_PROPERTIES, LostAdvanceRun, UncoveredPoolRun
+from tests.support.campaign.shortfalls import (
+    SHORTFALL_PROPERTIES,
+    BadDebtRun,
+    LostAdvanceRun,
+    UncoveredPoolRun,
+)
 from tests.support.campaign.small_lenders import SmallLendersRun
 from tests.support.campaign.solvency import SolvencyRun
 from tests.support.campaign.waiting import WaitingRun
@@ -34,6 +39,7 @@ def _runs(seeds: range) -> Iterator[tuple[str, Any]]:
     for seed in seeds[: SEEDS // 4]:  # each reorg replays its chain
         yield f"seed {seed} with reorgs", RaceRun(seed)
         yield f"seed {seed}", UncoveredPoolRun(seed)
+        yield f"seed {seed}", BadDebtRun(seed)
         yield f"seed {seed}", LostAdvanceRun(seed)
     for seed in seeds[: 2 * len(CRASH_DAYS)]:
         day = CRASH_DAYS[seed // 2 % len(CRASH_DAYS)]  # with slow and with fast finality

@@ -8,6 +8,7 @@ from functools import partial
 from scripts.benches._resumable_lives import outcomes_of, parser_of
 from tests.support.figures import at_least, at_most, exit_by_goals, figure
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
+from tests.support.trader_lives.halted_exchanges import halt_exchanges
 from tests.support.trader_lives.life import Life, Start
 from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import World, run_in_world
@@ -33,6 +34,8 @@ def live(options: argparse.Namespace, outcome: LifeOutcome) -> None:
             life.owner.progress = lambda line: life.checker.note(f"    {line}")
         await life.fund()
         await life.run(options.actions, options.first.replace(",", " ").split())
+        if world.has_exchanges:
+            await halt_exchanges(world, life.checker)
 
     run_in_world(start.setting, story)
 

@@ -2,6 +2,7 @@
 
 "uncovered pool": a loan that leaves a pool's cover below 1 is refunded in full, with that reason.
 "locked bond": a lock for an award takes nothing from the winner, and ends with its lifetime.
+"bad debt": nobody buys a pool whose value depends on a bankrupt trader, and the lender is told so.
 "lost advance": members raise an alert while a vanished deposit uses a chain's allowance.
 """
 
@@ -17,7 +18,7 @@ from tests.support.campaign.economy import FAST_S, HUB, LARGE, SLOW_S, Economy
 from tests.support.campaign.reports import CONFIRMATIONS, funded
 from tests.support.contracts import USD
 
-SHORTFALL_PROPERTIES = ("uncovered pool", "locked bond", "lost advance")
+SHORTFALL_PROPERTIES = ("uncovered pool", "locked bond", "bad debt", "lost advance")
 POOL, ALLOWANCE = 100_000, 15_000
 
 
@@ -67,6 +68,32 @@ class UncoveredPoolRun:
     def _shortfall_usd(self) -> float:
         pool = covers_in(self.net.snapshot.state.rules)[self.net.chains[LARGE].spec.id]
         return (pool.requirement - pool.value) / USD
+
+
+class BadDebtRun:
+    """The price falls until a trader is bankrupt, and no keeper bids for its liquidation."""
+
+    def __init__(self, seed: int) -> None:
+        self.draw, self.net = Random(seed), Economy((SLOW_S, FAST_S)[seed % 2])
+
+    def play(self) -> dict[str, str]:
+        """Return the violated property with a detail."""
+        net, dollars = self.net, self.draw.randint(1_000, POOL)
+        net.lend(LARGE, "lender", POOL)
+        net.settle()
+        net.enter((LARGE, "long", POOL * self.draw.uniform(0.8, 1.2)))
+        while net.margin("long").equity > -POOL * USD // 20:
+            net.price *= 0.98
+            net.let_pass(net.final_s + 300)
+        net.lend(LARGE, "newcomer", dollars)
+        reasons = []
+        for _ in range(12):
+            net.let_pass(net.final_s + 900)
+            reasons += [outcome.reason for outcome in net.snapshot.outcomes]
+        kept = net.margin("newcomer").equity / USD
+        if reasons != [Refusal.BAD_DEBT] or kept < 0.99 * dollars:
+            return {"bad debt": f"the newcomer has ${kept:,.0f} of ${dollars:,}: {reasons}"}
+        return {}
 
 
 class LostAdvanceRun:
