@@ -32,7 +32,7 @@ from keeper.transactions.signing.signer import Signer
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.lending.price_auction import Auction
 from keeper.venues.port import Venue
-from keeper.venues.settings import VenueSpec, open_venue, venues_of
+from keeper.venues.settings import VenueSpec, open_venue, venues_on
 from policies.records.format import Entry
 
 if TYPE_CHECKING:
@@ -76,15 +76,7 @@ class VenueManager:
                 policy.
         """
         config_path = str(config.home / "keeper.toml")
-        self._specs = venues_of(config.venues, config_path)
-        for spec in self._specs:
-            if spec.chain not in chains:
-                known = ", ".join(str(chain) for chain in chains)
-                raise ConfigError(
-                    f"[venues.{spec.name}]: this node has no chain {spec.chain}",
-                    where=config_path,
-                    remedy=f"one of {known}",
-                )
+        self._specs = venues_on(chains, config.venues, config_path)
         self._chains, self._errors = chains, dict[str, str]()
         # `KIND` is "liquidation". Its mode is off, shadow (decide), dry (also simulate) or live.
         mode = Mode(config.mode_of(KIND))

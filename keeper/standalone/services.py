@@ -20,7 +20,7 @@ from keeper.common.units import ChainId
 from keeper.node.services import ServiceHost, Services
 from keeper.settings.config import Config
 from keeper.transactions.request import SenderRole
-from keeper.venues.settings import venues_of
+from keeper.venues.settings import venues_on
 
 if TYPE_CHECKING:
     from keeper.guard.node_service import GuardService
@@ -60,7 +60,7 @@ def register_when_used(host: ServiceHost, services: Services) -> None:
             register_services(host, own)
         else:  # a wrong section must fail the start, not the running member
             bridges_of_home(host.config)
-            venues_of(host.config.venues, str(host.config.home / "keeper.toml"))
+            venues_on(host.chains, host.config.venues, str(host.config.home / "keeper.toml"))
         services.tasks.append(partial(_run_when_used, host, own))
 
 

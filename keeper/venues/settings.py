@@ -4,7 +4,7 @@ Every kind of venue has the keys of `CommonSettings`; the kind defines the other
 docs/how-to/add-a-venue.md shows a complete section of each kind.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
@@ -116,6 +116,21 @@ def venues_of(sections: Mapping[str, Mapping[str, Any]], config_path: str) -> tu
                 remedy="docs/how-to/add-a-venue.md shows a whole section of each kind",
             ) from error
     return tuple(specs)
+
+
+def venues_on(
+    chains: Collection[ChainId], sections: Mapping[str, Mapping[str, Any]], config_path: str
+) -> tuple[VenueSpec, ...]:
+    """Return the result of `venues_of`, and also refuse a venue outside a node's chains."""
+    specs = venues_of(sections, config_path)
+    for spec in specs:
+        if spec.chain not in chains:
+            raise ConfigError(
+                f"[venues.{spec.name}]: this node has no chain {spec.chain}",
+                where=config_path,
+                remedy=f"one of {', '.join(map(str, chains))}",
+            )
+    return specs
 
 
 def _describe(error: Exception) -> str:

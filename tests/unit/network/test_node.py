@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from keeper.common.errors import StoreError
+from keeper.common.errors import ConfigError, StoreError
 from keeper.common.units import symbol
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.wiring import open_store
@@ -17,6 +17,7 @@ from keeper.network.node import Node, native_price
 from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
 from keeper.standalone.services import register_when_used
+from keeper.venues.deployments import section_of
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.blocks import in_background
 from tests.support.models.clearing import NETWORK, A, B
@@ -104,6 +105,14 @@ async def test_a_damaged_record_ends_no_member_but_a_newer_release_fails_its_sta
     with closing(open_store(settings)) as store, store.database.durable() as rows:
         rows.execute("UPDATE schema SET version = 99")
     with pytest.raises(StoreError, match="a newer release"):
+        new_node()
+
+
+@pytest.mark.parametrize("liquidate", [False, True])
+async def test_a_venue_outside_the_networks_chains_fails_the_start(member, liquidate):
+    settings, new_node = member
+    settings.venues["aave"] = section_of("aave_v3@base") | {"liquidate": liquidate}
+    with pytest.raises(ConfigError, match="has no chain 8453"):
         new_node()
 
 
