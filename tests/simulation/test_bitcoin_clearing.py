@@ -76,11 +76,11 @@ class Coins:
         self.heads: dict[int, tuple[bytes, Table]] = {}
         self.asked: list[HubEvent] = []
         self.waiting: list[Transaction] = []
-        self.fees = self.paid = 0
+        self.fees = self.paid = self.halted_s = 0
 
     @property
     def timestamp(self) -> int:
-        return GENESIS_MS // 1000 + self.number // 2  # as many blocks as views
+        return GENESIS_MS // 1000 + self.number // 2 + self.halted_s  # as many blocks as views
 
     def mine(self) -> None:
         self.number += 1

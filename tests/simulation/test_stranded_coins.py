@@ -6,10 +6,12 @@ import pytest
 
 from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.payments import spends
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Transaction
+from keeper.common.units import PPM
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from tests.simulation.test_bitcoin_clearing import ALICE, CHAIN, PAYEE, CoinEnv
 from tests.support.bitcoin.model import COIN, KEYS
-from tests.support.models.clearing import E8, ETH, HOUSE, INSURANCE, USD, A, B
+from tests.support.models.clearing import E8, ETH, HOUSE, INSURANCE, USD, A, B, trader
 
 
 def install(env, epoch):
@@ -40,11 +42,18 @@ def lose(env, dollars):
     env.view(skip=4)
 
 
-def net(env):
-    for _ in range(4):
-        before = len(env.sealed)
-        env.view(skip=4)
-        env.bring_all([one for one in env.sealed[before:] if one.kind == "Transfer"])
+def net(env, *, mines=False):
+    """Let several nettings pass. With `mines`, the payments that members can sign are mined."""
+    for _ in range(8):
+        decisions = env.view(skip=4).decisions
+        env.bring_all([one for one in decisions if one.kind in ("Transfer", "Credit")])
+        for payment in payouts(env):
+            if mines and payment.coins[0].committee in env.coins.ledger.keys:
+                mine(env, payment)
+
+
+def mine(env, payment):
+    env.coins.waiting += [spend.transaction for spend in spends(env.coins.network, payment)]
 
 
 def in_flight(env):
@@ -107,7 +116,7 @@ def test_a_payment_that_may_have_been_signed_before_its_key_retired_pays_the_los
         install(env, epoch)
     net(env)
     assert in_flight(env) == ["Transfer"]
-    env.coins.waiting += [spend.transaction for spend in spends(env.coins.network, payment)]
+    mine(env, payment)
     net(env)
     assert in_flight(env) == []
     assert env.balance(INSURANCE, B) == 1_000 * USD
@@ -138,3 +147,70 @@ def test_a_withdrawal_of_other_coins_does_not_make_stranded_ones_count():
     assert in_flight(env) == ["Release"]
     assert env.view().margins[ALICE].equity == pytest.approx(before / 10, rel=0.01)
     assert env.certified().legs(ALICE) == env.snapshot.legs[ALICE]
+
+
+def with_a_stranded_withdrawal_and_new_coins():
+    env = with_coins(1)
+    env.coins.asked.append(WithdrawalRequest(ALICE, 45 * COIN, PAYEE, 1))
+    env.view()
+    for epoch in (2, 3):
+        install(env, epoch)
+    env.view()
+    env.pay_in(50 * COIN, key=2)
+    net(env)
+    assert in_flight(env) == ["Release"]
+    return env
+
+
+def test_a_withdrawal_of_stranded_coins_keeps_no_other_coins_from_a_loss():
+    env = with_a_stranded_withdrawal_and_new_coins()
+    lose(env, 3_000)
+    net(env, mines=True)
+    assert env.held(HOUSE) == pytest.approx(3_000 / 79.2 * COIN)  # $80 a coin, less 1 %
+
+
+def test_a_withdrawal_of_stranded_coins_takes_no_other_coins_when_the_old_ones_stop_counting():
+    env = with_a_stranded_withdrawal_and_new_coins()
+    for days in (70, 6):
+        env.pause(days * 86_400)
+        env.view()
+        env.pay_in(COIN, key=2)
+        net(env)
+    assert env.balance_of(ALICE) < 3 * COIN  # no move is mined, so only the last two coins count
+    assert env.snapshot.legs[ALICE][0].size == env.balance_of(ALICE)
+
+
+def test_a_withdrawal_of_stranded_coins_needs_free_collateral_again_after_their_owners_exit():
+    env = with_a_stranded_withdrawal_and_new_coins()
+    env.chains[B].set_position(ALICE, ETH, 5 * E8, -10_000 * USD)
+    (coin,) = payouts(env)[0].coins
+    spend = Input(coin.outpoint, sequence=12_960)
+    env.coins.waiting.append(Transaction((spend,), (BitcoinOutput(COIN, b"\x51"),)))
+    net(env)
+    assert (in_flight(env), payouts(env)) == ([], [])
+
+
+def test_a_leaving_lender_bears_its_share_of_stranded_coins():
+    env, leaver = CoinEnv(), trader(3)
+    env.pay_in(200 * COIN)
+    install(env, 1)
+    for lender in (leaver, trader(4)):
+        env.deposit(lender, B, 10_000 * USD)
+        net(env)
+        env.request_pool(lender, lend=10_000 * USD)
+    net(env)
+    env.pause(1_000)
+    net(env)
+    lose(env, 8_000)
+    net(env, mines=True)
+    install(env, 2)
+    env.request_pool(leaver, part=PPM)
+    net(env)
+    env.pause(1_000)
+    net(env)
+    assert in_flight(env) == ["Transfer"]
+    install(env, 3)
+    net(env)
+    assert in_flight(env) == []
+    shares = env.wealth(leaver), env.certified().covers[B].value
+    assert shares == pytest.approx((10_000 * USD, 10_000 * USD), abs=USD)

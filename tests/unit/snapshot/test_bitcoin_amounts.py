@@ -19,7 +19,7 @@ from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot import bitcoin
 from keeper.snapshot.decisions import AgreedPrice, Decision
-from keeper.snapshot.settlement.stranded import StrandedCoins
+from keeper.snapshot.settlement.stranded import find_stranded
 from tests.support.bitcoin.model import CHAIN
 from tests.support.models.clearing import (
     E8,
@@ -89,7 +89,7 @@ def test_the_fee_reserve_pays_298_virtual_bytes_at_200_satoshis():
 def test_a_balance_counts_as_far_as_coins_with_a_signing_key_can_pay_it(coins, view, counted):
     inputs = holding(*(coin(*entry) for entry in coins), **view)
     assert bitcoin.stranded_balance(inputs, LEDGER, trader(0)) == LEG.size - counted
-    removed = StrandedCoins(NETWORK, inputs.tables, inputs.epoch, {}).corrections(())
+    removed = find_stranded(NETWORK, inputs.tables, inputs.epoch, {}, ()).corrections
     lost = [(trader(0), replace(LEG, size=counted - LEG.size))]
     assert list(removed) == (lost if counted < LEG.size else [])
 
@@ -99,8 +99,8 @@ def test_a_decision_ends_if_its_coins_lack_more_than_the_largest_fee(value, ends
     inputs, token = holding(coin(UNIT, 4), coin(value, 5)), LEDGER.tokens[0].address
     payment = (trader(0), trader(1), token, 500_000 + (1 + MAX_FEE_BUMPS) * 59_600, 0, NOW)
     transfer = Decision("Transfer", CHAIN, LEDGER.vault, b"", bytes(32), payment)
-    coins = StrandedCoins(NETWORK, inputs.tables, inputs.epoch, {})
-    assert coins.unpayable([transfer]) == (transfer,) * ends
+    found = find_stranded(NETWORK, inputs.tables, inputs.epoch, {}, [transfer])
+    assert found.ended == (transfer,) * ends
 
 
 @pytest.mark.parametrize(
