@@ -190,7 +190,23 @@ def test_a_withdrawal_of_stranded_coins_needs_free_collateral_again_after_their_
     assert (in_flight(env), payouts(env)) == ([], [])
 
 
-def test_a_leaving_lender_bears_its_share_of_stranded_coins():
+@pytest.mark.parametrize(("coins", "is_paid"), [(6, True), (7, False)])
+def test_a_debt_whose_payment_is_stranded_holds_back_other_collateral(coins, is_paid):
+    env = with_coins(1)
+    lose(env, 3_000)
+    for epoch in (2, 3):
+        install(env, epoch)
+    env.view()
+    env.pay_in(50 * COIN, key=2)
+    net(env)
+    assert env.snapshot.margins[ALICE].equity // USD == 419  # a coin counts for $68.40
+    env.coins.asked.append(WithdrawalRequest(ALICE, coins * COIN, PAYEE, 1))
+    env.view()
+    assert ("Release" in in_flight(env)) == is_paid
+
+
+@pytest.mark.parametrize("has_payment", [False, True])
+def test_a_leaving_lender_bears_its_share_of_stranded_coins(has_payment):
     env, leaver = CoinEnv(), trader(3)
     env.pay_in(200 * COIN)
     install(env, 1)
@@ -203,14 +219,18 @@ def test_a_leaving_lender_bears_its_share_of_stranded_coins():
     net(env)
     lose(env, 8_000)
     net(env, mines=True)
-    install(env, 2)
+    if not has_payment:
+        install(env, 2)  # the coins' move takes them
     env.request_pool(leaver, part=PPM)
     net(env)
     env.pause(1_000)
     net(env)
     assert in_flight(env) == ["Transfer"]
-    install(env, 3)
+    for epoch in (2, 3)[not has_payment :]:
+        install(env, epoch)
     net(env)
-    assert in_flight(env) == []
+    env.pause(80 * 86_400)
+    net(env)
+    assert in_flight(env) == ["Transfer"] * has_payment
     shares = env.wealth(leaver), env.certified().covers[B].value
     assert shares == pytest.approx((10_000 * USD, 10_000 * USD), abs=USD)

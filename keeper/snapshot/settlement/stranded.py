@@ -19,6 +19,7 @@ from keeper.chain.bitcoin.payments import BitcoinPayment
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.bitcoin import signable_amount, signing_keys
@@ -57,7 +58,7 @@ def find_stranded(
                 (stuck if _can_be_mined(spec, table, payment) else ended).append(decision)
         waiting += stuck
         if keys is not None:
-            legs += _corrections(spec, table, keys, stuck)
+            legs += _corrections(network, spec, table, keys, stuck)
     return Stranded(tuple(ended), frozenset(decision.leaf for decision in waiting), tuple(legs))
 
 
@@ -67,18 +68,26 @@ def _can_be_mined(spec: ChainSpec, table: Table, payment: BitcoinPayment) -> boo
 
 
 def _corrections(
-    spec: ChainSpec, table: Table, keys: frozenset[bytes], stuck: Sequence[Decision]
+    network: NetworkSpec,
+    spec: ChainSpec,
+    table: Table,
+    keys: frozenset[bytes],
+    stuck: Sequence[Decision],
 ) -> Iterator[tuple[bytes, Leg]]:
     """Yield each account with the change of its collateral that removes its stranded coins.
 
-    The coins of a `stuck` transfer secure its debt, for as long as they are part of the balance.
-    Those of a release are always added, because every release in flight is deducted later.
+    A `stuck` release, and a pool's transfer, is deducted from its payer elsewhere. Its amount is
+    added here, so that the receiver bears the wait. A debtor's transfer adds nothing, because the
+    debtor could withdraw its other collateral, and then the stranded coins with its exit key.
     """
-    token, paying = spec.tokens[0], Counter[tuple[str, bytes]]()
+    token, paying = spec.tokens[0], Counter[bytes]()
+    pools = {pool_account(network, at.id) for at in network.chains if at.contract("Perps")}
     for decision in stuck:
-        paying[decision.kind, payment_of(decision).account] += payment_of(decision).amount
+        decided = payment_of(decision)
+        if decision.kind == "Release" or decided.account in pools:
+            paying[decided.account] += decided.amount
     for (account,), _ in table.records(spec.vault, COINS_TOPIC):
         held = balance(spec, table, account, token.address)
-        kept = signable_amount(spec, table, keys, account) + paying["Transfer", account]
-        if change := min(held, kept) + paying["Release", account] - held:
+        lost = max(0, held - signable_amount(spec, table, keys, account))
+        if change := paying[account] - lost:
             yield account, Leg(spec.id, spec.vault, token.asset, LegKind.COLLATERAL, change)

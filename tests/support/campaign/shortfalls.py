@@ -22,6 +22,12 @@ SHORTFALL_PROPERTIES = ("uncovered pool", "locked bond", "bad debt", "lost advan
 POOL, ALLOWANCE = 100_000, 15_000
 
 
+def _equity_usd(net: Economy, who: str) -> float:
+    """Return an account's equity. One that has lent all its money has no margin."""
+    margin = net.snapshot.margins.get(net.id(who))
+    return margin.equity / USD if margin else 0
+
+
 class UncoveredPoolRun:
     """The price rises until a pool's cover is below 1, and no keeper bids for its deleveraging."""
 
@@ -43,7 +49,7 @@ class UncoveredPoolRun:
         for _ in range(12):
             net.let_pass(net.final_s + 300)
             reasons += [outcome.reason for outcome in net.snapshot.outcomes]
-        kept = net.margin("newcomer").equity / USD
+        kept = _equity_usd(net, "newcomer")
         if reasons != [Refusal.POOL_UNCOVERED] or kept < 0.99 * dollars:
             return {"uncovered pool": f"the newcomer has ${kept:,.0f} of ${dollars:,}: {reasons}"}
         return self._lock_winners_bond()
@@ -90,7 +96,7 @@ class BadDebtRun:
         for _ in range(12):
             net.let_pass(net.final_s + 900)
             reasons += [outcome.reason for outcome in net.snapshot.outcomes]
-        kept = net.margin("newcomer").equity / USD
+        kept = _equity_usd(net, "newcomer")
         if reasons != [Refusal.BAD_DEBT] or kept < 0.99 * dollars:
             return {"bad debt": f"the newcomer has ${kept:,.0f} of ${dollars:,}: {reasons}"}
         return {}
