@@ -190,7 +190,7 @@ def test_a_withdrawal_of_stranded_coins_needs_free_collateral_again_after_their_
     assert (in_flight(env), payouts(env)) == ([], [])
 
 
-@pytest.mark.parametrize(("coins", "is_paid"), [(6, True), (7, False)])
+@pytest.mark.parametrize(("coins", "is_paid"), [(3, True), (7, False)])
 def test_a_debt_whose_payment_is_stranded_holds_back_other_collateral(coins, is_paid):
     env = with_coins(1)
     lose(env, 3_000)
