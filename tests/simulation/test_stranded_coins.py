@@ -190,7 +190,7 @@ def test_a_withdrawal_of_stranded_coins_needs_free_collateral_again_after_their_
     assert (in_flight(env), payouts(env)) == ([], [])
 
 
-@pytest.mark.parametrize(("coins", "is_paid"), [(3, True), (7, False)])
+@pytest.mark.parametrize(("coins", "is_paid"), [(5, True), (7, False)])
 def test_a_debt_whose_payment_is_stranded_holds_back_other_collateral(coins, is_paid):
     env = with_coins(1)
     lose(env, 3_000)
@@ -234,3 +234,14 @@ def test_a_leaving_lender_bears_its_share_of_stranded_coins(has_payment):
     assert in_flight(env) == ["Transfer"] * has_payment
     shares = env.wealth(leaver), env.certified().covers[B].value
     assert shares == pytest.approx((10_000 * USD, 10_000 * USD), abs=USD)
+
+
+def test_a_debt_whose_payment_is_stranded_stops_nobodys_withdrawal():
+    env = with_coins(1)
+    env.deposit(trader(3), A, 500 * USD)
+    lose(env, 3_000)  # three times the insurance
+    for epoch in (2, 3):
+        install(env, epoch)
+    net(env)
+    env.request_withdraw(trader(3), A, 100 * USD)
+    assert "Release" in {one.kind for one in env.view().decisions}
