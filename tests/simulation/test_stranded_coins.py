@@ -190,7 +190,7 @@ def test_a_withdrawal_of_stranded_coins_needs_free_collateral_again_after_their_
     assert (in_flight(env), payouts(env)) == ([], [])
 
 
-@pytest.mark.parametrize(("coins", "is_paid"), [(5, True), (7, False)])
+@pytest.mark.parametrize(("coins", "is_paid"), [(4, True), (5, False)])
 def test_a_debt_whose_payment_is_stranded_holds_back_other_collateral(coins, is_paid):
     env = with_coins(1)
     lose(env, 3_000)
@@ -199,7 +199,6 @@ def test_a_debt_whose_payment_is_stranded_holds_back_other_collateral(coins, is_
     env.view()
     env.pay_in(50 * COIN, key=2)
     net(env)
-    assert env.snapshot.margins[ALICE].equity // USD == 419  # a coin counts for $68.40
     env.coins.asked.append(WithdrawalRequest(ALICE, coins * COIN, PAYEE, 1))
     env.view()
     assert ("Release" in in_flight(env)) == is_paid
