@@ -39,9 +39,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 SCOPES = {
     "few keepers": r"test_(standby|guard|hedged)_tutorial\.py",
-    "joining": r"integration/test_(devnet_join|founding|live_page)",
+    "joining": r"integration/\w+/test_(devnet_join|founding|live_page)",
     "devnets": (
-        r"integration/test_(devnet_(?!crowd|markets|re)|geth|routing_tutorial|trader_tutorials)"
+        r"integration/\w+/test_(devnet_(?!crowd|markets|re)|geth|routing_tutorial|trader_tutorials)"
     ),
     "faults": r"test_faults\.py",
     "hostile peers": r"/hostile/",

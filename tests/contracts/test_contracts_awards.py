@@ -6,8 +6,8 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
+from tests.contracts.perps.test_contracts_perps import realised
 from tests.contracts.test_contracts_bonds import join
-from tests.contracts.test_contracts_perps import realised
 from tests.support.contracts import (
     E8,
     ETHER,

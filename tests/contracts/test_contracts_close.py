@@ -1,7 +1,7 @@
 """`Close` either makes a profit or reverts, and leaves no funds or allowances behind.
 
 The pool, lenders and router here are mocks, some of them malicious. The tests with real Aave,
-Morpho and Uniswap contracts are in tests/integration/test_venue_lending.py.
+Morpho and Uniswap contracts are in tests/integration/liquidator/test_venue_lending.py.
 """
 
 from collections.abc import Iterator

@@ -10,7 +10,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.order import filled_event, unfilled_event
-from tests.contracts.test_contracts_intents import ESCAPE, open_order, word
+from tests.contracts.flows.test_contracts_intents import ESCAPE, open_order, word
 from tests.support.contracts import (
     BREAKER_STEPS,
     E8,

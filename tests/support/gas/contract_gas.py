@@ -20,7 +20,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts import encode_call, leaves
 from keeper.contracts.order import filled_event
 from keeper.contracts.standby import StandbyTerms
-from tests.contracts.test_contracts_intents import order as intent_order
+from tests.contracts.flows.test_contracts_intents import order as intent_order
 from tests.support.chains.breaker_votes import by_quorum
 from tests.support.contracts import (
     BREAKER_STEPS,

@@ -52,46 +52,46 @@ _REFUSING_TOKEN = (
 TESTED_ELSEWHERE = (
     Excuse(
         "They need Morpho's `PreLiquidation`, which no package has. The test has a stand-in.",
-        "tests/integration/test_venue_morpho.py"
+        "tests/integration/liquidator/test_venue_morpho.py"
         "::test_only_a_borrower_who_authorized_it_is_pre_liquidated",
         _items("function", "Close.close_pre_liquidation Close.onPreLiquidate"),
     ),
     Excuse(
         _REFUSING_TOKEN,
-        "tests/contracts/test_contracts_intents.py"
+        "tests/contracts/flows/test_contracts_intents.py"
         "::test_a_token_that_rejects_its_receiver_does_not_block_settlement",
         ("function Intents.collect",),
     ),
     Excuse(
         _REFUSING_TOKEN,
-        "tests/contracts/test_contracts_repay.py"
+        "tests/contracts/flows/test_contracts_repay.py"
         "::test_a_transfer_that_the_token_refuses_is_recorded_as_owed",
         ("function Repay.collect",),
     ),
     Excuse(
         "It needs Aave's pool on a chain of a network, and no checker with flows deploys Aave.",
-        "tests/integration/test_flow_repay.py::test_a_committed_flow_repays_at_aave",
+        "tests/integration/flows/test_flow_repay.py::test_a_committed_flow_repays_at_aave",
         ("function Repay.deposit_for",),
     ),
     Excuse(
         "It ends the curse of a chain that reverts a final block, and no checker's chain does.",
-        "tests/integration/test_member_incidents.py::test_the_members_handle_an_incident",
+        "tests/integration/network/test_member_incidents.py::test_the_members_handle_an_incident",
         ("function Breaker.lift",),
     ),
     Excuse(
         "It measures real time, and the checkers' keepers and policies run on virtual time.",
-        "tests/integration/test_policy_control.py"
+        "tests/integration/policies/test_policy_control.py"
         "::test_a_slow_machine_is_named_and_the_policy_is_not_blamed",
         ("alert slow",),
     ),
     Excuse(
         "It needs a quorum that runs a later release.",
-        "tests/simulation/test_final_state.py::test_a_state_of_a_later_release_is_refused",
+        "tests/simulation/network/test_final_state.py::test_a_state_of_a_later_release_is_refused",
         ("alert outdated",),
     ),
     Excuse(
         "It needs a stored order that this release cannot sign.",
-        "tests/simulation/test_guard_service.py"
+        "tests/simulation/guard/test_guard_service.py"
         "::test_a_stored_order_for_the_first_helper_fails_readiness_until_it_is_replaced",
         ("alert sign_again",),
     ),

@@ -25,7 +25,7 @@ from keeper.transactions.request import SenderRole
 from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import OpenTasks, Whole
 from policies.records.format import ReceiptEntry
-from tests.simulation.test_executor_senders import CHAIN, SIGNERS, rig
+from tests.simulation.transactions.test_executor_senders import CHAIN, SIGNERS, rig
 from tests.support.chains.chain_ports import ECHO, ETH
 from tests.unit.liquidator.test_runner import ACT, CLOSE, SALE, TASK, VIEW, change
 

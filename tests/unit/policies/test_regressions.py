@@ -22,22 +22,22 @@ change = msgspec.structs.replace
 ELSEWHERE: list[tuple[str, str, str]] = [
     (
         "fifty concurrent sends take fifty nonces",
-        "tests/integration/test_executor_anvil.py",
+        "tests/integration/transactions/test_executor_anvil.py",
         "test_fifty_concurrent_sends_take_fifty_nonces",
     ),
     (
         "a reverted receipt is not success",
-        "tests/simulation/test_executor_senders.py",
+        "tests/simulation/transactions/test_executor_senders.py",
         "test_a_reverted_receipt_is_reported_as_a_failure",
     ),
     (
         "restart between sign and send, send and receipt",
-        "tests/integration/test_executor_crash.py",
+        "tests/integration/transactions/test_executor_crash.py",
         "test_sigkill_at_every_step",
     ),
     (
         "urgent is not delayed by stuck housekeeping",
-        "tests/simulation/test_executor_senders.py",
+        "tests/simulation/transactions/test_executor_senders.py",
         "test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one",
     ),
     (
@@ -47,7 +47,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
     ),
     (
         "frames split anywhere still parse",
-        "tests/integration/test_policy_host.py",
+        "tests/integration/policies/test_policy_host.py",
         "test_frames_split_anywhere_parse",
     ),
 ]

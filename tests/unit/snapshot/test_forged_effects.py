@@ -11,7 +11,7 @@ from keeper.network.epoch.member import rules
 from keeper.snapshot import forgery
 from keeper.snapshot.committee.rotation import rotation_of
 from keeper.snapshot.forgery import Forgery, SealEffect
-from tests.simulation.test_margin_breaker_rule import BreakerEnv
+from tests.simulation.margin.test_margin_breaker_rule import BreakerEnv
 from tests.support.models.clearing import (
     A,
     B,

@@ -8,7 +8,7 @@ from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.margin.breaker import TripRule
 from keeper.network.epoch.member import rules
 from keeper.settings.parameters import Parameters
-from tests.simulation.test_margin_breaker_rule import BreakerEnv, never_stale_parameters
+from tests.simulation.margin.test_margin_breaker_rule import BreakerEnv, never_stale_parameters
 from tests.support.models.clearing import (
     BTC,
     E8,
