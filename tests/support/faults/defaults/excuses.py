@@ -173,15 +173,13 @@ TESTED = {
     "::test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected": _of(
         "trade intent", "escape collect"
     ),
-    "contracts/flows/test_flow_cli.py::test_deposits_come_first_and_a_lock_waits_for_all_of_them": _of(
-        "trade flow", "lock pay"
-    ),
+    "contracts/flows/test_flow_cli.py"
+    "::test_deposits_come_first_and_a_lock_waits_for_all_of_them": _of("trade flow", "lock pay"),
     "integration/trader/test_trader_client.py::test_pool_requests_and_flows_need_no_home": _of(
         "trade flow", "open escape"
     ),
-    "contracts/flows/test_flow_cli.py::test_a_liquidity_provider_lends_leaves_and_sees_its_shares": _of(
-        "trade pool", "lend leave"
-    ),
+    "contracts/flows/test_flow_cli.py"
+    "::test_a_liquidity_provider_lends_leaves_and_sees_its_shares": _of("trade pool", "lend leave"),
     "integration/devnet/test_devnet_guides.py::test_coins_are_deposited_and_withdrawn": _of(
         "trade bitcoin", "key register address ask exit"
     ),
