@@ -13,6 +13,7 @@ import bz2
 import csv
 import gzip
 import json
+import logging
 import lzma
 import zipfile
 import zlib
@@ -23,8 +24,6 @@ from io import BytesIO
 from itertools import islice
 from pathlib import Path
 from typing import IO, Any
-
-import charset_normalizer
 
 from keeper.common.storage.files import read_file
 from policies.data import columnar, json_rows
@@ -43,6 +42,9 @@ _COMPRESSED: tuple[tuple[bytes, Callable[[IO[bytes]], Any]], ...] = (
 _TOTAL_LABELS = frozenset(
     ["total", "totals", "sum", "summe", "gesamt", "average", "mean", "mittelwert"]
 )
+
+# Its only message says that characters were replaced, which it wrongly claims of an empty file.
+logging.getLogger("bs4.dammit").setLevel(logging.ERROR)
 
 
 def is_total_row(cells: Sequence[str]) -> bool:
@@ -82,13 +84,12 @@ def table_text(raw: bytes) -> str:
     Raises:
         ValueError: the bytes are not text.
     """
-    # Rows of numbers resemble no language, so the library's statistics misread up to 4 % of them.
-    # It gets a sample too short to judge, and takes the first encoding that decodes everything.
-    encodings = ["utf_8", json.detect_encoding(raw), "cp1252", "latin_1"]
-    matches = charset_normalizer.from_bytes(
-        raw, steps=1, chunk_size=4, threshold=10, cp_isolation=encodings, preemptive_behaviour=False
-    )
-    text = str(matches[0])
+    from bs4 import UnicodeDammit  # slow to import, and most commands read no table
+
+    # A byte-order mark decides, and otherwise the first of these that decodes everything. Latin-1
+    # always does, so the library never guesses by statistics, which misread rows of numbers.
+    encodings = [json.detect_encoding(raw), "cp1252", "latin_1"]
+    text = UnicodeDammit(raw, user_encodings=encodings).unicode_markup or ""
     if "\0" in text[:4096]:
         raise ValueError("not a text file")
     return text
