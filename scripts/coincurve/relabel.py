@@ -1,34 +1,32 @@
-"""Make coincurve's published wheel installable on Python 3.14, and print the new file's path.
-
-    python scripts/tools/coincurve_wheel.py FOLDER
+"""A build backend that makes coincurve's published wheel installable on Python 3.14 and later.
 
 libp2p requires coincurve 21.0.0, whose newest wheel is for Python 3.13, and whose source does not
 build with cffi 2. Its extension module uses only Python's stable ABI, so that module is renamed and
 stays unchanged. The wheel's own copy of cffi needs Python 3.13, so the installed cffi replaces it.
-The download is checked against the hashes in requirements.lock.
+The download is checked against the hashes in published.lock.
 """
 
 import base64
 import hashlib
-import re
+import os
 import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from zipfile import ZIP_DEFLATED, ZipFile
 
-LOCK = Path(__file__).resolve().parents[2] / "requirements.lock"
+LOCK = Path(__file__).with_name("published.lock")
 PUBLISHED_TAG, STABLE_TAG = "cp313-cp313", "cp313-abi3"
 BACKEND = b"from _cffi_backend import *\nfrom _cffi_backend import _init_cffi_1_0_external_module\n"
 
 
 def download(folder: Path) -> Path:
     """Return the published wheel for this platform."""
-    (pin,) = re.findall(r"^coincurve==.*\n(?: +--hash.*\n)+", LOCK.read_text(), re.MULTILINE)
-    (folder / "pin").write_text(pin)
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet", "download"]
     options = ["--no-deps", "--only-binary=:all:", "--python-version=3.13", "--require-hashes"]
-    subprocess.run([*pip, *options, "-r", folder / "pin", "--dest", folder], check=True)
+    if index := os.environ.get("UV_DEFAULT_INDEX"):  # pip does not read uv's settings
+        options.append(f"--index-url={index}")
+    subprocess.run([*pip, *options, "-r", LOCK, "--dest", folder], check=True)
     (wheel,) = folder.glob("*.whl")
     return wheel
 
@@ -62,15 +60,12 @@ def write_wheel(path: Path, files: dict[str, bytes]) -> None:
         wheel.writestr(record, "".join(rows) + f"{record},,\n")
 
 
-def main(folder: Path) -> None:
-    """Write the wheel into a folder."""
-    folder.mkdir(parents=True, exist_ok=True)
+def build_wheel(
+    wheel_directory: str, config_settings: object = None, metadata_directory: object = None
+) -> str:
+    """Write the wheel into a folder, and return its name, as PEP 517 requires."""
     with TemporaryDirectory() as scratch:
         published = download(Path(scratch))
-        path = folder / published.name.replace(PUBLISHED_TAG, STABLE_TAG)
-        write_wheel(path, stable_files(published))
-    print(path)
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+        name = published.name.replace(PUBLISHED_TAG, STABLE_TAG)
+        write_wheel(Path(wheel_directory) / name, stable_files(published))
+    return name
