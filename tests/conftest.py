@@ -1,4 +1,4 @@
-"""Common fixtures, and the options `--update`, `--no-skips`, `--passed` and `--latency`.
+"""Common fixtures, and the options `--update`, `--no-skips` and `--latency`.
 
 Hypothesis draws the same examples on every machine. A failed test is never tried again.
 """
@@ -21,8 +21,7 @@ from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
 from tests.support.anvil import anvil_binary
-from tests.support.passed_tests import PassedTests
-from tests.support.shared_data import NO_SHARED_FOLDER
+from tests.support.shared_data import NO_RAY_BUILD, NO_SHARED_FOLDER
 
 __all__ = ["anvil_binary", "golden"]
 
@@ -57,16 +56,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the flag; golden files change only by it, in their own commit."""
     parser.addoption("--update", action="store_true", help="rewrite golden files")
     parser.addoption("--no-skips", action="store_true", help="fail a test that would be skipped")
-    parser.addoption("--passed", type=Path, help="leave out this file's tests, and add passed ones")
     parser.addoption(
         "--latency", action="store_true", help="also judge the latency under hostile peers"
     )
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Let a run with `--passed` continue an earlier one."""
-    if path := config.getoption("--passed"):
-        config.pluginmanager.register(PassedTests(path, config))
 
 
 class _ByScope(LoadFileScheduling):
@@ -121,7 +113,7 @@ def _fail_if_skipped(
     if not report.skipped or hasattr(report, "wasxfail") or not config.getoption("--no-skips"):
         return
     reason = _skip_reason(report)
-    if not reason.startswith(NO_SHARED_FOLDER):
+    if not reason.startswith((NO_SHARED_FOLDER, NO_RAY_BUILD)):
         report.outcome = "failed"
         report.longrepr = f"unexpected skip: {reason}"
 

@@ -1,12 +1,9 @@
-"""Check the economic properties, as a part of `scripts/bench campaign`.
-
-`PYTHONPATH=. python scripts/benches/_economy.py [SEEDS [FIRST_SEED]]`.
-"""
+"""Check the economic properties, as a part of `scripts/bench campaign`."""
 
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import product
 from typing import Any
 
@@ -30,7 +27,7 @@ SEEDS = 48
 PROPERTIES = ("pool value", "no subsidy", "paid to wait", "spent once", "small lenders", "told why")
 
 
-def _runs(seeds: range) -> Iterator[tuple[str, Any]]:
+def _runs(seeds: Sequence[int]) -> Iterator[tuple[str, Any]]:
     for seed in seeds:
         yield f"seed {seed}", OpenGainRun(seed)
         yield f"seed {seed}", SmallLendersRun(seed)
@@ -61,9 +58,8 @@ def _violations(
     return violated
 
 
-def main(count: int = SEEDS, first: int = 0) -> None:
+def main(seeds: Sequence[int]) -> None:
     """Print how many runs violate each property."""
-    seeds = range(first, first + count)
     counts = Counter[str]()
     violated = _violations((f"seed {seed}", EqualLendersRun(seed)) for seed in seeds)
     powerful = product(seeds[: SEEDS // 4], POWERFUL_RUNS)
@@ -74,7 +70,3 @@ def main(count: int = SEEDS, first: int = 0) -> None:
     others = *POWER_PROPERTIES, *RACE_PROPERTIES, *SHORTFALL_PROPERTIES
     for name in ("equal lenders", "wind-down", *PROPERTIES, *others):
         at_most(f"campaign.{re.sub('[ -]', '_', name)}", violated[name], "violations", 0)
-
-
-if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))

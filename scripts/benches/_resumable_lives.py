@@ -7,7 +7,7 @@ import resource
 import select
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from multiprocessing.connection import Connection, Pipe
 from multiprocessing.context import ForkProcess
@@ -39,12 +39,17 @@ def parser_of(description: str, *, has_workers: bool = True) -> argparse.Argumen
     return parser
 
 
+def seeds_of(text: str) -> Sequence[int]:
+    """Return the seeds that `--seeds` names."""
+    first, colon, end = text.partition(":")
+    return range(int(first), int(end)) if colon else list(map(int, first.split(",")))
+
+
 def due_lives[Life: Any](
     options: argparse.Namespace, kind: Callable[..., Life]
 ) -> tuple[dict[int, Life], list[int]]:
     """Return the stored outcomes of the chosen seeds, and the seeds that are still to run."""
-    first, colon, end = options.seeds.partition(":")
-    seeds = range(int(first), int(end)) if colon else list(map(int, first.split(",")))
+    seeds = seeds_of(options.seeds)
     done = dict[int, Life]()
     if options.results and options.results.exists():
         rows = map(json.loads, options.results.read_text().splitlines())

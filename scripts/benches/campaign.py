@@ -1,7 +1,8 @@
 """Play the randomised campaign over all contracts and the real rules, and count violations.
 
-scripts/bench campaign --seeds 17 --verbose    the moves of one seed
-scripts/bench campaign --part properties       the general and the economic properties
+scripts/bench campaign --seeds 17 --verbose         the moves of one seed
+scripts/bench campaign --part economy --seeds 17    the economic properties of one seed
+scripts/bench campaign --part properties            the general properties, and one wrong feed
 """
 
 import argparse
@@ -9,14 +10,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from scripts.benches import _economy, _one_feed, _properties
-from scripts.benches._resumable_lives import outcomes_of, parser_of
+from scripts.benches._resumable_lives import outcomes_of, parser_of, seeds_of
 from tests.support.campaign.invariants import Violation
 from tests.support.campaign.key_thief import KINDS
 from tests.support.campaign.moves import Campaign
 from tests.support.figures import at_least, figure
 
 SEEDS, MOVES_PER_SEED = 400, 500
-PARTS = ("moves", "properties")
+PARTS = ("moves", "economy", "properties")
 
 
 @dataclass
@@ -33,19 +34,11 @@ class SeedOutcome:
 def parse() -> argparse.Namespace:
     """Return the options."""
     parser = parser_of("Play the randomised campaign.")
-    parser.add_argument("--part", choices=PARTS, help="both, unless --seeds is given")
+    parser.add_argument("--part", choices=PARTS, help="all, unless --seeds is given")
     parser.set_defaults(seeds="")
     options = parser.parse_args()
     options.part = options.part or ("moves" if options.seeds else None)
-    options.seeds = options.seeds or f"0:{SEEDS}"
     return options
-
-
-def check_properties() -> None:
-    """Print the figures of the general and the economic properties."""
-    _properties.main()
-    _economy.main()
-    _one_feed.main()
 
 
 def play(outcome: SeedOutcome) -> None:
@@ -62,6 +55,7 @@ def play(outcome: SeedOutcome) -> None:
 
 def check_moves(options: argparse.Namespace) -> None:
     """Print the figures of all seeds."""
+    options.seeds = options.seeds or f"0:{SEEDS}"
     Campaign(0)  # the seeds' processes inherit the loaded contracts
     runs = outcomes_of("campaign", options, SeedOutcome, play)
     total = sum((Counter(run.counts) for run in runs), Counter[str]())
@@ -88,7 +82,10 @@ def check_moves(options: argparse.Namespace) -> None:
 
 if __name__ == "__main__":
     chosen = parse()
-    if chosen.part != "properties":
+    if chosen.part in (None, "economy"):
+        _economy.main(seeds_of(chosen.seeds) if chosen.seeds else range(_economy.SEEDS))
+    if chosen.part in (None, "properties"):
+        _properties.main()
+        _one_feed.main()
+    if chosen.part in (None, "moves"):
         check_moves(chosen)
-    if chosen.part != "moves":
-        check_properties()

@@ -20,26 +20,14 @@ from pathlib import Path
 
 from scripts.benches import _command_times
 from tests.support.figures import at_most, figure
+from tests.support.fresh_home import fresh_environment
 from tests.support.shared_data import ROOT
 
 MAX_SILENCE_S = 15
 """Longest time without a line of progress."""
-INSTALLER_SETTINGS = (".npmrc", ".config/pip/pip.conf", ".pip/pip.conf")
 MAX_RATIO = 1.15
 """The time without npm and node, relative to the time with them."""
 FIRST_STEP = "starting chains"
-
-
-def fresh_environment(home: Path) -> dict[str, str]:
-    """Return an environment with an empty home and without this project's virtual environment."""
-    for name in INSTALLER_SETTINGS:
-        if (Path.home() / name).is_file():
-            (home / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(Path.home() / name, home / name)
-    dropped = ("PYTHONPATH", "VIRTUAL_ENV", "XDG_CACHE_HOME", "PIP_CACHE_DIR", "npm_config_cache")
-    inherited = {name: value for name, value in os.environ.items() if name not in dropped}
-    path = [part for part in inherited["PATH"].split(os.pathsep) if ".venv" not in Path(part).parts]
-    return inherited | {"HOME": str(home), "PATH": os.pathsep.join(path)}
 
 
 def path_without_node(path: str, folder: Path) -> str:

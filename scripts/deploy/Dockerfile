@@ -8,8 +8,7 @@ COPY . .
 ARG EXTRAS=notify
 # the versions that the tests ran with; hashes would need every package of the lock, the tests' too
 RUN grep -oE '^[A-Za-z0-9._-]+==[^ ;\\]+' requirements.lock > /versions.txt \
-    && python scripts/tools/coincurve_wheel.py /wheels \
-    && /opt/keeper/bin/pip install --no-cache-dir --constraint /versions.txt --find-links /wheels ".[$EXTRAS]"
+    && /opt/keeper/bin/pip install --no-cache-dir --constraint /versions.txt ./scripts/coincurve ".[$EXTRAS]"
 
 FROM python:3.14-slim
 RUN apt-get update && apt-get install -y --no-install-recommends libgmp10 libseccomp2 \

@@ -1,11 +1,6 @@
-"""Read the examples of the manual that tests execute.
-
-A long test that read a whole page would run again in a release after any change of its prose. These
-functions return only a part of a page, and tell `scripts/release` to watch only that part.
-"""
+"""Read the examples of the manual that tests execute."""
 
 import re
-import sys
 from typing import Any
 
 from tests.support.shared_data import ROOT
@@ -14,7 +9,6 @@ from tests.support.shared_data import ROOT
 def found_in(page: str, pattern: str) -> list[Any]:
     """Return all matches in a page below docs/. A dot of the pattern matches line ends too."""
     path = ROOT / "docs" / page
-    sys.audit("flowkeeper.excerpt", str(path), pattern)
     return re.findall(pattern, path.read_text(encoding="utf-8"), re.DOTALL)
 
 

@@ -8,7 +8,8 @@ ROOT = Path(__file__).resolve().parents[2]
 FORMAT_1 = ROOT / "tests" / "fixtures" / "format-1"
 """Data that the first release stored."""
 NO_SHARED_FOLDER = "needs the shared folder beside the repository"
-"""The only cause of a skip that CI accepts, because the repository cannot provide that data."""
+NO_RAY_BUILD = "Ray has no build for Python 3.15"
+"""CI accepts only these causes of a skip, because the repository cannot remove them."""
 
 
 def shared_path(name: str) -> Path:

@@ -40,4 +40,13 @@ def test_every_import_is_declared_and_every_dependency_is_imported():
 
 def test_every_dependency_is_locked():
     pins = re.findall(r"^[\w-]+==", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
-    assert names(PROJECT["dependencies"]) <= names(pins)
+    assert names(PROJECT["dependencies"]) - names(pins) == {"coincurve"}
+
+
+def test_the_relabelled_coincurve_is_the_required_version():
+    folder = ROOT / "scripts" / "coincurve"
+    pin = "{name}=={version}".format_map(
+        tomllib.loads((folder / "pyproject.toml").read_text())["project"]
+    )
+    assert pin in PROJECT["dependencies"]
+    assert pin in (folder / "published.lock").read_text().split()

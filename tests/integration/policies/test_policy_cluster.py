@@ -8,6 +8,7 @@ import pytest
 
 from policies.api import Kind
 from policies.authoring import scaffold
+from tests.support.shared_data import NO_RAY_BUILD
 
 SWEEP = """
 from pathlib import Path
@@ -34,7 +35,10 @@ LOCAL_RAY = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"
 
 
 def test_a_sweep_and_a_comparison_run_unchanged_on_a_cluster(tmp_path) -> None:
-    pytest.importorskip("ray", reason="the extra `cluster` is not installed")
+    absent = (
+        NO_RAY_BUILD if sys.version_info >= (3, 15) else "needs Ray, which scripts/setup --all adds"
+    )
+    pytest.importorskip("ray", reason=absent)
     if subprocess.run(["env", *LOOPBACK_ONLY, "true"], check=False).returncode:
         pytest.skip("needs unshare, ip and permission to create a network namespace")
     rows = [f"{1_700_000_000 + 60 * n},{2_000 - 8 * n}" for n in range(40)]

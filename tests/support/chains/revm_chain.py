@@ -28,7 +28,7 @@ from tests.support.contracts import (
 )
 from tests.support.reach import recorder
 
-revm = pytest.importorskip("pyrevm", reason="revm is not built for this Python")
+revm = pytest.importorskip("pyrevm", reason="needs pyrevm, which scripts/setup --all builds")
 
 GAS = 50_000_000
 

@@ -43,5 +43,5 @@ def serving() -> Iterator[None]:
 
 def environment() -> dict[str, str]:
     """Return the variables that a test passes on if it builds a command's environment itself."""
-    names = SOCKET_VARIABLE, "PYTHONPATH", "FLOWKEEPER_INPUTS"
+    names = SOCKET_VARIABLE, "PYTHONPATH"
     return {name: os.environ[name] for name in names if name in os.environ}
