@@ -25,6 +25,10 @@ from tests.support.shared_data import NO_RAY_BUILD, NO_SHARED_FOLDER
 
 __all__ = ["anvil_binary", "golden"]
 
+# The modules that stand beside tests show the values of a failed assertion, as the tests do.
+pytest.register_assert_rewrite(
+    "tests.contracts", "tests.integration", "tests.properties", "tests.simulation", "tests.unit"
+)
 hypothesis.settings.register_profile(
     "same", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )

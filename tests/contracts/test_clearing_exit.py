@@ -9,7 +9,7 @@ from keeper.contracts import leaves
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.records.vault import queued_leaves
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
-from tests.contracts.test_clearing_contracts import Net, fund
+from tests.contracts.clearing_net import Net, fund
 from tests.support.contracts import (
     E8,
     HAND_OVER,

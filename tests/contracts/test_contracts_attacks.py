@@ -17,8 +17,7 @@ from p2p.frost.aggregate import Signature
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
-from tests.contracts.test_contracts_awards import award, void_task
-from tests.contracts.test_contracts_bonds import join, lock
+from tests.contracts.auction_calls import award, join, lock, void_task
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -6,14 +6,12 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
-from tests.contracts.perps.test_contracts_perps import realised
-from tests.contracts.test_contracts_bonds import join
+from tests.contracts.auction_calls import award, join, void_task
 from tests.support.contracts import (
     E8,
     ETHER,
     USD,
     ContractEnv,
-    Receipt,
     Sealed,
     award_fields,
     award_tuple,
@@ -21,7 +19,7 @@ from tests.support.contracts import (
     execute,
     give_credit,
     penalise,
-    seal_award,
+    realised,
     set_price,
     trade,
 )
@@ -44,17 +42,6 @@ def unhealthy(env: ContractEnv) -> ContractEnv:
 def bond(env: ContractEnv, actor: str) -> tuple[int, int, int, int, int]:
     value = env.call("Bonds", "stake", env.actor(actor)).value
     return (value[0], value[1], value[2], value[3], value[4])
-
-
-def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
-    fields = award_fields(env, **changes)
-    sealed, leaf = seal_award(env, fields)
-    return fields, sealed, leaf
-
-
-def void_task(env: ContractEnv, task: bytes) -> Receipt:
-    leaf = env.attest("Awards", "Healed(bytes32 task)", task)
-    return env.call("Awards", "void", *env.proven(leaf), task)
 
 
 def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> None:

@@ -8,6 +8,7 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.contracts import artifact, deploy_data, leaves
 from keeper.network.deploy.creation import Creation
+from tests.contracts.auction_calls import join, lock
 from tests.support.chains.block_history import HISTORY
 from tests.support.contracts import (
     EPOCH,
@@ -20,7 +21,6 @@ from tests.support.contracts import (
     award_tuple,
     compact,
     penalise,
-    seal_award,
     signed_head,
     vote_digest,
 )
@@ -40,11 +40,6 @@ def bonds(env: ContractEnv) -> ContractEnv:
     return env
 
 
-def join(env: ContractEnv, i: int, value: int = 2 * ETHER) -> Receipt:
-    admin = env.actor(f"admin {i}")
-    return env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=value)
-
-
 def stake(env: ContractEnv, i: int = 0) -> tuple[int, ...]:
     return tuple(env.call("Bonds", "stake", env.actor(f"keeper {i}")).value)
 
@@ -58,15 +53,6 @@ def vote(kind: int, digest: bytes, keeper: int = 0, **changes: Any) -> tuple[Any
 def conflict(env: ContractEnv, a: tuple[Any, ...], b: tuple[Any, ...]) -> Receipt:
     env.actor("reporter")
     return env.call("Bonds", "slash_conflict", EPOCH, CONFIG, 7, a, b, sender="reporter")
-
-
-def lock(env: ContractEnv, **changes: Any) -> Receipt:
-    fields = award_fields(env, **changes)
-    sealed, leaf = seal_award(env, fields)
-    place = (env.chain, env.at["Awards"])
-    return env.call(
-        *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
-    )
 
 
 def test_a_keeper_joins_with_its_worker_key_and_another_admin(env: ContractEnv) -> None:

@@ -3,7 +3,7 @@
 import ast
 from pathlib import Path
 
-from tests.contracts.test_contracts_permissions import NAMES, PAGE
+from tests.contracts.contracts_page import NAMES, PAGE
 
 TESTS = Path(__file__).resolve().parents[1]
 BEGIN, END = "<!-- guarantees: begin -->\n", "\n<!-- guarantees: end -->"

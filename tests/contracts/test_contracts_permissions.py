@@ -5,16 +5,9 @@ from pathlib import Path
 import pytest
 
 from keeper.contracts import artifact
+from tests.contracts.contracts_page import FOLDER, NAMES, PAGE
 
-ROOT = Path(__file__).resolve().parents[2]
-FOLDER = ROOT / "keeper" / "contracts"
-PAGE = ROOT / "docs" / "reference/contracts.md"
 BEGIN, END = "<!-- powers: begin -->\n", "\n<!-- powers: end -->"
-NAMES = sorted(
-    path.stem
-    for path in FOLDER.glob("*.vy")
-    if path.stem[0].isupper() and not path.stem.startswith("Dev")
-)
 FORBIDDEN = (
     "is_delegate_call",
     "selfdestruct",

@@ -11,8 +11,8 @@ import pytest
 
 from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.parameters import Parameters
-from tests.contracts import test_contracts_vault as vault
-from tests.contracts.test_contracts_vault import balance, release
+from tests.contracts import vault_calls
+from tests.contracts.vault_calls import balance, release
 from tests.support.chains.breaker_votes import govern
 from tests.support.contracts import (
     BREAKER_STEPS,
@@ -71,7 +71,7 @@ def recorded_balance(env: ContractEnv) -> int:
 
 
 def request(env: ContractEnv, who: str, amount: int) -> dict[str, Any]:
-    return vault.request(env, who, amount) | {"expiry": NEVER}
+    return vault_calls.request(env, who, amount) | {"expiry": NEVER}
 
 
 def withdraw(env: ContractEnv, amount: int, who: str = "trader") -> None:

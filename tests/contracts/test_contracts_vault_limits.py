@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.contracts.test_contracts_vault import (
+from tests.contracts.vault_calls import (
     BIG,
     balance,
     exit_,

@@ -10,32 +10,9 @@ from keeper.contracts import leaves
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.snapshot import forgery
-from tests.contracts.test_clearing_contracts import Net, fund
-from tests.support.contracts import (
-    E8,
-    EPOCH,
-    USD,
-    ContractEnv,
-    account_id,
-    award_fields,
-    award_tuple,
-    trade,
-)
-
-
-def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -> None:
-    """Transfer tokens with the group key but without consensus."""
-    env = net.env
-    move: dict[str, Any] = {
-        "source": source,
-        "to": to,
-        "token": env.at["DevToken"],
-        "amount": amount,
-        "nonce": nonce,
-        "expiry": env.now + 99,
-    }
-    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
-    net.call("Vault", "transfer", *env.proven(leaf), *move.values())
+from tests.contracts.clearing_net import Net, fund
+from tests.contracts.sealed_calls import forge, seal_award_of_version_6
+from tests.support.contracts import E8, EPOCH, USD, account_id, trade
 
 
 @pytest.fixture
@@ -135,14 +112,6 @@ def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     for _ in range(3):
         assert not [d for d in net.view().decisions if d.kind == "Revocation"]
     assert net.thefts == ()
-
-
-def seal_award_of_version_6(env: ContractEnv, **changes: Any) -> tuple[Any, ...]:
-    """Return an award's leaf, and the first arguments of `execute`: seal, proof and award."""
-    fields = award_fields(env, **changes)
-    del fields["position"], fields["mark"]
-    leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards"), **fields)
-    return leaf, *env.proven(leaf), award_tuple(fields)
 
 
 def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:

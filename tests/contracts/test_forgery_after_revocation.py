@@ -8,16 +8,9 @@ from keeper.contracts.records.positions import SystemAccount, pool_account, syst
 from keeper.contracts.records.vault import queued_leaves
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.snapshot import forgery
-from tests.contracts.test_clearing_contracts import Net, fund
-from tests.contracts.test_forgery import forge, seal_award_of_version_6
-from tests.support.contracts import (
-    E8,
-    USD,
-    account_id,
-    close,
-    set_price,
-    trade,
-)
+from tests.contracts.clearing_net import Net, fund
+from tests.contracts.sealed_calls import forge, seal_award_of_version_6
+from tests.support.contracts import E8, USD, account_id, close, set_price, trade
 
 LARGE = 800_000 * USD  # eight hourly limits
 RICH, THIEF = b"\1" * 32, b"\2" * 32

@@ -10,7 +10,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.order import filled_event, unfilled_event
-from tests.contracts.flows.test_contracts_intents import ESCAPE, open_order, word
+from tests.contracts.sealed_calls import submit
 from tests.support.contracts import (
     BREAKER_STEPS,
     E8,
@@ -23,27 +23,17 @@ from tests.support.contracts import (
     award_fields,
     execute,
     give_credit,
-    keep_root,
     penalise,
     perps_args,
     seal_award,
     seat,
 )
+from tests.support.flows.onchain_orders import ESCAPE, open_order, word
 
 LAST, STEP, DAY = 2**64 - 1, 2**24, 86_400
 WITHDRAW, SIGN, STOP, CURSED = 2, 5, 2, 3
 HOURLY = 100_000 * USD
 """The test vault's hourly limit."""
-
-
-def submit(env, name, function, leaf, *args, votes=False):
-    """Submit a decision, and require that its use is logged."""
-    sealed = keep_root(env, env.seal(leaf)) if votes else env.seal(leaf)
-    receipt = env.call(name, function, sealed.seal, sealed.proof(leaf), *args)
-    assert [(event["leaf"], event["epoch"]) for event in env.events(receipt, name, "Given")] == [
-        (leaf, EPOCH)
-    ]
-    return receipt
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.clearing import write_off
 from keeper.snapshot.clearing.transfer import VenueClearing
 from keeper.snapshot.decisions import Decision
-from tests.properties.test_clearing_conservation import HARMLESS, ROUNDING, attempt
+from tests.properties.clearing_histories import HARMLESS, ROUNDING, attempt
 from tests.support.models.clearing import (
     E8,
     ETH,

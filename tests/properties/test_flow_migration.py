@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError
-from keeper.common.units import PPM, ChainId, symbol, symbol_text
+from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.escrow import ZERO_ADDRESS
 from keeper.flows.migration import (
     collateral_shortfall,
@@ -22,41 +22,18 @@ from keeper.flows.offers import MakerOffer, OfferState, build_graph, build_lane,
 from keeper.route.congestion import ObservedDelivery
 from keeper.route.graph import Graph, Lane, Place, SwapPool
 from keeper.route.quote import RouteRequest, check_quote, quote
-from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.settings.parameters import BridgeClass, Parameters
-from keeper.settings.rules import RULE_SET
-
-USDC, WETH = symbol("USDC"), symbol("WETH")
-CHAINS = tuple(ChainId(at) for at in (1, 2, 3))
-OWNER, ACCOUNT = b"\x0a" * 20, b"\x0b" * 32
-
-
-def chain(at: ChainId) -> ChainSpec:
-    contracts = (("Escrow", bytes([at]) * 20), ("Vault", bytes([10 + at]) * 20))
-    return ChainSpec(at, contracts, (Token(USDC, bytes([20 + at]) * 20, 6),))
-
-
-NETWORK = NetworkSpec(
-    b"\x01" * 32,
-    0,
-    500,
-    CHAINS[0],
-    tuple(map(chain, CHAINS)),
-    Parameters.devnet(CHAINS).encode(),
-    rule_set=RULE_SET,
+from keeper.settings.parameters import BridgeClass
+from tests.properties.maker_lanes import (
+    ACCOUNT,
+    CHAINS,
+    HERE,
+    NETWORK,
+    OWNER,
+    THERE,
+    USDC,
+    WETH,
+    offers,
 )
-HERE, THERE = Place(CHAINS[0], USDC), Place(CHAINS[2], USDC)
-ENDS = ((1, 3), (1, 2), (2, 3))
-
-
-def offers(fees: list[int]) -> list[MakerOffer]:
-    """Return maker offers for the direct lane and for both lanes through the second chain."""
-    return [
-        MakerOffer(bytes([30 + at]) * 20, ChainId(start), ChainId(end), USDC, fee, 10_000, 20_000)
-        for at, fee in enumerate(fees)
-        for start, end in (ENDS[at % len(ENDS)],)
-    ]
-
 
 makers = st.lists(st.integers(0, 20_000), min_size=3, max_size=8)
 funds = st.lists(st.integers(0, 10**10), min_size=8, max_size=8)

@@ -26,7 +26,7 @@ from keeper.flows.plans import (
 from keeper.route.graph import Graph
 from keeper.route.plans import ClaimedPlan, plan_of
 from keeper.route.quote import Quote, RouteRequest, check_quote
-from tests.properties.test_flow_migration import ACCOUNT, HERE, NETWORK, OWNER, THERE, offers
+from tests.properties.maker_lanes import ACCOUNT, HERE, NETWORK, OWNER, THERE, offers
 
 DEPOSIT_PPM = 10_000
 EXAMPLES = 40

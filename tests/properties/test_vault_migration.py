@@ -1,6 +1,6 @@
 """Vault migration at any point of a history keeps positions collateralised and loses no funds.
 
-The histories come from test_clearing_conservation: deposits, credits, positions, withdrawals,
+The histories come from `clearing_histories`: deposits, credits, positions, withdrawals,
 transfers, and decisions that are late, duplicated or reorged out. On each chain a successor vault
 takes over at a random step. From then on anyone may migrate any balance at any time, and both
 vaults accept deposits and decisions. After every step, each account's collateral in the agreed
@@ -22,7 +22,7 @@ from keeper.contracts.records import vault
 from keeper.contracts.records.positions import accounts
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import Decision
-from tests.properties import test_clearing_conservation as laws
+from tests.properties import clearing_histories
 from tests.support.models.clearing import (
     HOUSE,
     INSURANCE,
@@ -40,7 +40,7 @@ from tests.support.models.clearing import (
 
 pytestmark = pytest.mark.slow
 
-EVERYBODY = (*laws.TRADERS, HOUSE, INSURANCE)
+EVERYBODY = (*clearing_histories.TRADERS, HOUSE, INSURANCE)
 NEXT = "Next vault"
 
 
@@ -112,7 +112,7 @@ class MigratingEnv(ClearingEnv):
         )
 
 
-class Run(laws.Run):
+class Run(clearing_histories.Run):
     """A history in which every chain's vault migrates once."""
 
     def __init__(self, seed: int, still: bool) -> None:
@@ -160,9 +160,9 @@ class Run(laws.Run):
         account = self.random.choice(EVERYBODY)
         token = self.env.token(chain.id, self.random.choice([USDC, WETH]))
         before = [self.handing.owned(account, asset) for asset in (USDC, WETH)]
-        if not laws.attempt(lambda: chain.move(account, token)):
+        if not clearing_histories.attempt(lambda: chain.move(account, token)):
             self.counts["moved"] += 1
-        assert laws.attempt(lambda: chain.move(account, token)) == "nothing to move"
+        assert clearing_histories.attempt(lambda: chain.move(account, token)) == "nothing to move"
         assert [self.handing.owned(account, asset) for asset in (USDC, WETH)] == before
 
     def check(self) -> None:
@@ -249,7 +249,7 @@ def test_control_a_vault_that_is_missed_or_counted_twice_is_caught(
 def test_a_deposit_with_a_ready_exit_in_the_successor_secures_no_release(
     is_exiting: bool, is_released: bool
 ) -> None:
-    env, trader, amount = MigratingEnv(), laws.TRADERS[0], 100_000 * 10**6
+    env, trader, amount = MigratingEnv(), clearing_histories.TRADERS[0], 100_000 * 10**6
     env.deposit(HOUSE, A, 100 * amount)
     env.deposit(trader, B, amount)
     env.view()

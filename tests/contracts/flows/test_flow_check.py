@@ -17,11 +17,11 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from keeper.flows import planning
 from keeper.snapshot.decisions import AgreedPrice
-from tests.contracts.flows import test_flow_cli as flow_cli
+from tests.contracts.flows import followed_home
 from tests.support.flows.net import FIRST, START_BALANCE
 
-home, deployed = flow_cli.home, flow_cli.deployed  # fixtures
-Home, hexed = flow_cli.Home, flow_cli.hexed
+home, deployed = followed_home.home, followed_home.deployed  # fixtures
+Home, hexed = followed_home.Home, followed_home.hexed
 
 WANTED = 500_000
 ACCOUNT = "11" * 32

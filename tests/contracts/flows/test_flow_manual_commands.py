@@ -25,7 +25,7 @@ from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
-from tests.contracts.flows.test_flow_cli import Home, deployed, hexed, home, prepare, stages
+from tests.contracts.flows.followed_home import Home, deployed, hexed, home, prepare, stages
 from tests.support.contracts import EPOCH, ContractEnv, Reverted, compact, vote_digest
 from tests.support.flows.net import ESCAPE, FIRST, LAG, START_BALANCE
 

@@ -13,7 +13,7 @@ from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import reserved_credit
 from keeper.snapshot.clearing.outstanding import ActiveLimits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from tests.contracts.flows.test_flow_reductions import (
+from tests.contracts.flows.position_flows import (
     Deal,
     payment,
     reduction,
@@ -21,15 +21,7 @@ from tests.contracts.flows.test_flow_reductions import (
     size_of,
     steps,
 )
-from tests.support.contracts import (
-    E8,
-    ETH_USD,
-    USD,
-    ContractEnv,
-    Reverted,
-    account_id,
-    give_credit,
-)
+from tests.support.contracts import E8, ETH_USD, USD, ContractEnv, Reverted, account_id, give_credit
 from tests.support.flows.net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back
 
 OPENS = (5 * E8, -5 * E8)

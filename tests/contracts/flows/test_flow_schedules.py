@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.contracts.flows.test_flow_atomic import FOUR, TWO, Flow
+from tests.contracts.flows.flow_parties import FOUR, TWO, Flow
 from tests.support.contracts import ContractEnv, Reverted
 from tests.support.flows.net import ACTORS, START_BALANCE, Net, rolled_back
 

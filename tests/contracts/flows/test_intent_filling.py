@@ -33,7 +33,7 @@ from policies import api
 from policies.api import MarketView
 from policies.filling import Filling, FillingConfig
 from policies.sandbox.host import Outcome as Decided
-from tests.contracts.flows.test_intent_settlement import (
+from tests.contracts.flows.intent_steps import (
     fill,
     net,
     open_order,

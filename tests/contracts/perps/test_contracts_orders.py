@@ -4,7 +4,6 @@ import pytest
 
 from keeper.chain.index.audit import PERPS_HOLDINGS, PERPS_MARKET_INDEX, PERPS_REALISED
 from keeper.chain.storage import vyper_slot
-from tests.contracts.perps.test_contracts_perps import realised
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -16,6 +15,7 @@ from tests.support.contracts import (
     close,
     fill,
     give_credit,
+    realised,
     republish_prices,
     set_price,
     trade,

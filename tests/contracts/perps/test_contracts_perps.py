@@ -26,6 +26,7 @@ from tests.support.contracts import (
     lose_keepers,
     perps_args,
     perps_markets,
+    realised,
     republish_prices,
     set_price,
     trade,
@@ -35,10 +36,6 @@ UNIT = 10 ** (8 + 2)
 FEE = 500
 FUNDING_A_DAY, SKEW_SCALE = 10_000, 1_000 * E8
 DAY = 86_400
-
-
-def realised(env: ContractEnv, actor: str) -> int:
-    return int(env.call("Perps", "realised", account_id(env.actor(actor))).value)
 
 
 def position(env: ContractEnv, actor: str, market: bytes = ETH_USD) -> tuple[int, int, int]:

@@ -13,7 +13,7 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.derive import derive
-from tests.contracts import test_clearing_contracts as clearing
+from tests.contracts import clearing_net
 from tests.support import contracts
 from tests.support.contracts import E8, ETH_USD, USD
 
@@ -32,21 +32,23 @@ def is_liquidated_publicly(env, account):
 
 def derive_at(net, final):
     now = net.env.now
-    net.number, net.tick = net.number + 1, 2 * (now - clearing.START)
-    prices = sorted(((ETH_USD, 1_950 * E8), (clearing.USDC, E8)))
+    net.number, net.tick = net.number + 1, 2 * (now - clearing_net.START)
+    prices = sorted(((ETH_USD, 1_950 * E8), (clearing_net.USDC, E8)))
     seen = tuple(SeenPrice(market, price, now) for market, price in prices)
     body = ObservationBody(net.tick, (final,), seen, (), ())
-    observed = [AttachedObservation(at, who, body) for at, who in enumerate(clearing.MEMBERS)]
+    observed = [AttachedObservation(at, who, body) for at, who in enumerate(clearing_net.MEMBERS)]
     net.snapshot, _ = derive(net.setting, net, net.snapshot, net.number, net.tick, observed, {})
 
 
 @pytest.mark.parametrize("version", [0, 4], ids=["renewed credits", "heartbeats"])
 def test_a_finality_stall_does_not_open_public_liquidation(monkeypatch, version):
-    monkeypatch.setattr(clearing, "perps_args", partial(contracts.perps_args, public_after=4_920))
-    net = clearing.Net()
+    monkeypatch.setattr(
+        clearing_net, "perps_args", partial(contracts.perps_args, public_after=4_920)
+    )
+    net = clearing_net.Net()
     env, alice = net.env, contracts.account_id(net.env.actor("alice"))
-    clearing.fund(net, alice, 1_000_000 * USD)
-    clearing.fund(net, pool_account(net.network, net.chain), 1_000_000 * USD)
+    clearing_net.fund(net, alice, 1_000_000 * USD)
+    clearing_net.fund(net, pool_account(net.network, net.chain), 1_000_000 * USD)
     net.call("Perps", "request_credit", 0, 10_500 * USD, sender="alice")
     net.run(8)
     contracts.trade(env, "alice", 100 * E8, call=net.call)

@@ -5,7 +5,7 @@ from coincurve import PrivateKey
 
 from keeper.contracts import leaves
 from keeper.contracts.records.perps import LOST_TOPIC
-from tests.contracts.test_seal_bounds import submit
+from tests.contracts.sealed_calls import submit
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.devnet import test_devnet_scenarios as scenarios
+from tests.integration.devnet import scenario_runs
 from tests.support.bitcoin.vault import require_litecoind
 
 pytestmark = [
@@ -19,11 +19,11 @@ def test_bitcoin_secures_a_position_pays_its_loss_and_is_withdrawn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require_litecoind()
-    monkeypatch.setattr(scenarios, "LIMIT_S", 900)
-    status, report = scenarios.up(tmp_path / "net", "--scenario", "bitcoin")
+    monkeypatch.setattr(scenario_runs, "LIMIT_S", 900)
+    status, report = scenario_runs.up(tmp_path / "net", "--scenario", "bitcoin")
     assert (status, report["failed"]) == (0, [])
     units = report["units"]
     assert units["paid_in"] == units["withdrawn"] + units["fees"] + units["left"] == 200 * 10**8
     assert units["left"] >= units["loss"] > 0
     assert report["committees"] == 2
-    assert scenarios.left_behind(tmp_path / "net") == []
+    assert scenario_runs.left_behind(tmp_path / "net") == []

@@ -9,12 +9,7 @@ from keeper.common.errors import LocalError
 from keeper.devnet.chains import AnvilSpec
 from keeper.devnet.nodes.geth import ensure_geth
 from keeper.devnet.nodes.geth_chain import run_geth
-from tests.integration.devnet.test_devnet_scenarios import (
-    VIRTUAL,
-    check_liquidations,
-    left_behind,
-    up,
-)
+from tests.integration.devnet.scenario_runs import VIRTUAL, check_liquidations, left_behind, up
 from tests.support.anvil import CACHE
 from tests.support.chains.geth import ON_GETH, require_geth
 from tests.support.figures import run_module

@@ -8,8 +8,6 @@ import json
 import os
 import re
 import signal
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -17,39 +15,24 @@ import pytest
 
 from keeper.settings.rules import RULE_SET
 from keeper.web.client import request
+from tests.integration.devnet.scenario_runs import (
+    LIMIT_S,
+    MARK,
+    REAL,
+    VIRTUAL,
+    check_liquidations,
+    left_behind,
+    up,
+)
 from tests.support import preloaded
 from tests.support.shared_data import ROOT, shared_path
 from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.usefixtures("anvil_binary")]
-LIMIT_S = 600
-MARK = "DEVNET_OF_TEST"
-"""A variable that a devnet's processes inherit. Its value is the devnet's folder."""
-REAL, VIRTUAL = "tests.support.scenarios", "tests.support.virtual_devnet"
 on_both_clocks = pytest.mark.parametrize(
     "program",
     [pytest.param(VIRTUAL, id="virtual"), pytest.param(REAL, id="real", marks=pytest.mark.long)],
 )
-
-
-def up(
-    folder: Path, *arguments: str, program: str = REAL, limit_s: float = LIMIT_S
-) -> tuple[int, dict[str, Any]]:
-    """Run one devnet; return its exit status and report."""
-    done = subprocess.run(
-        [sys.executable, "-m", program, "devnet", "up", "--json", "--dir", str(folder), *arguments],
-        cwd=ROOT,
-        env=os.environ | {MARK: str(folder)},
-        capture_output=True,
-        text=True,
-        timeout=limit_s,
-        check=False,
-    )
-    lines = done.stdout.strip().splitlines()
-    assert lines, done.stderr
-    last = json.loads(lines[-1])
-    assert "report" in last, done.stderr + "\n".join(lines[-5:])
-    return done.returncode, last["report"]
 
 
 def passed(tmp_path: Path, *arguments: str, program: str = REAL) -> dict[str, Any]:
@@ -58,23 +41,6 @@ def passed(tmp_path: Path, *arguments: str, program: str = REAL) -> dict[str, An
     assert (status, report["failed"]) == (0, [])
     assert left_behind(tmp_path / "net") == []
     return report
-
-
-def left_behind(folder: Path) -> list[str]:
-    """Return the command lines of a devnet's processes that still run.
-
-    A policy's sandbox inherits no variables, so only a path in its arguments identifies it.
-    """
-    processes = []
-    for entry in Path("/proc").iterdir():
-        try:
-            line = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-            is_marked = f"{MARK}={folder}\0".encode() in (entry / "environ").read_bytes()
-        except OSError, ValueError:
-            continue
-        if is_marked or str(folder) in line:
-            processes.append(line)
-    return processes
 
 
 @pytest.mark.fresh_processes
@@ -118,15 +84,6 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
 @pytest.mark.long
 def test_the_liquidations_succeed_behind_rpc_providers(tmp_path: Path) -> None:
     check_liquidations(passed(tmp_path, "--rpc-profile", "mainnet", "--faster", "300"))
-
-
-def check_liquidations(report: dict[str, Any]) -> None:
-    assert report["failed"] == []
-    assert report["liquidatable"] == report["liquidated"] == report["claims_paid"] > 0
-    assert report["healthy_touched"] == report["double_executions"] == 0
-    assert report["conserved"] is True
-    assert 1 <= report["transactions_per_task"] <= 2, "on a busy machine a winner may be late"
-    assert report["keeper_restarts"] == 1
 
 
 @pytest.mark.long

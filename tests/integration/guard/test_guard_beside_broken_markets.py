@@ -7,7 +7,7 @@ import trio
 
 from keeper.devnet.cluster import KeeperProcess
 from keeper.venues.deployments import section_of
-from tests.integration.liquidator.test_venue_morpho import BROKEN_ORACLES, another_market
+from tests.integration.liquidator.morpho_markets import BROKEN_ORACLES, another_market
 from tests.support.liquidator.new_user import PASSWORD, PLACE, newcomer
 from tests.support.protocols.lending import CACHE, E8, ETHER, USD
 from tests.support.protocols.morpho import deploy_morpho

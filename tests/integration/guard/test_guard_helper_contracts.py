@@ -18,7 +18,7 @@ from keeper.settings.sections import Http
 from keeper.standalone.node import StandaloneNode
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.loans import repay_helper
-from tests.integration.guard.test_guard_cli import OWNER, create_home, keeper
+from tests.integration.guard.guard_home import OWNER, create_home, keeper
 from tests.support.protocols.lending import ETHER, USD, Lending, lending
 from tests.support.timeouts import fail_after
 

@@ -20,13 +20,7 @@ from keeper.guard.setup.search import read_facts
 from keeper.guard.setup.watch import IntentWatch
 from keeper.transactions.sessions.session import open_session
 from keeper.venues.deployments import section_of
-from tests.integration.guard.test_guard_setup import (
-    OWNER,
-    borrower,
-    create_home,
-    stored,
-    while_mining,
-)
+from tests.integration.guard.borrower_home import OWNER, borrower, create_home, stored, while_mining
 from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.guard.order_setup import keeper, printed_json
 from tests.support.protocols.lending import CACHE, ETHER, USD

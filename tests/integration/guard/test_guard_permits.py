@@ -18,13 +18,13 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.store import GuardStore
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, TransactionRequest
-from tests.integration.guard.test_guard_orders import ETHER_LIMITS, FALLEN, OWNER, loaned
-from tests.integration.guard.test_guard_setup import (
+from tests.integration.guard.borrower_home import (
     ONLY_THE_KEEPER_IS_MISSING,
     borrower,
     stored,
     while_mining,
 )
+from tests.integration.guard.loaned_chains import ETHER_LIMITS, FALLEN, OWNER, loaned
 from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.guard.chains import closed, guard_of, mine, until
 from tests.support.guard.order_setup import keeper

@@ -14,15 +14,15 @@ from keeper.venues.deployments import section_of
 from keeper.venues.loans import morpho_pre_liquidations
 from keeper.venues.loans.configured import Markets
 from keeper.venues.loans.market import read_position
-from tests.integration.guard.test_guard_orders import prepared
-from tests.integration.guard.test_guard_setup import (
+from tests.integration.guard.borrower_home import (
     ONLY_THE_KEEPER_IS_MISSING,
     OWNER,
     borrower,
     stored,
     while_mining,
 )
-from tests.integration.liquidator.test_venue_morpho import PRE_LIQUIDATION
+from tests.integration.guard.loaned_chains import prepared
+from tests.integration.liquidator.morpho_markets import PRE_LIQUIDATION
 from tests.support.chains.base_arbitrum_chains import BASE
 from tests.support.guard.order_setup import keeper, send_as
 from tests.support.guard.order_terms import raw

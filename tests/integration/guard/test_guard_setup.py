@@ -2,7 +2,7 @@
 
 import re
 import time
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, closing
 from functools import partial
 
 import pytest
@@ -15,14 +15,22 @@ from keeper.devnet.scenarios.standalone import basis_trade
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import OrderAction, Source
 from keeper.guard.rescue import Rescue, RescueMethod
-from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import helper_data, helper_of
 from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.venues import morpho_api
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
-from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE, staged
+from tests.integration.guard.borrower_home import (
+    ONLY_THE_KEEPER_IS_MISSING,
+    OWNER,
+    PROTECT,
+    borrower,
+    create_home,
+    stored,
+    while_mining,
+)
+from tests.support.chains.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.guard.order_setup import keeper, printed_json, send_as, with_page
 from tests.support.guard.orders import delegate_to_metamask, deploy_stata
 from tests.support.pages.browser import chromium
@@ -35,52 +43,6 @@ from tests.support.protocols.safe import deploy_safe
 from tests.support.protocols.stand_in_tokens import VAULT_V2, compiled
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-OWNER, PROTECT = 1, calls.contract_address()
-ONLY_THE_KEEPER_IS_MISSING = re.compile(r"with `keeper run`, it survives [^;]* %\n")
-
-
-@asynccontextmanager
-async def borrower(anvil_binary, tmp_path, monkeypatch, *more_endpoints):
-    """Yield the two chains, and make a live home for them the default."""
-    for name, value in (("KEEPER_PASSWORD", "secret"), ("COLUMNS", "400")):
-        monkeypatch.setenv(name, value)
-    monkeypatch.setenv("KEEPER_HOME", str(tmp_path / "home"))
-    monkeypatch.setattr(morpho_api, "MORPHO_API", f"http://127.0.0.1:{free_port()}")
-    async with staged(anvil_binary, mined=False) as stage:
-        await create_home(stage, tmp_path / "home", *more_endpoints)
-        (tmp_path / "key").write_text(stage.harnesses[BASE].anvil.key(OWNER).hex())
-        yield stage
-
-
-async def while_mining(stage, command, *arguments):
-    """Run a command whose report needs fresh blocks, on chains that mine only on demand."""
-    finished = trio.Event()
-
-    async def mine():
-        while not finished.is_set():
-            for harness in stage.harnesses.values():
-                await harness.anvil.mine()
-            with trio.move_on_after(1):
-                await finished.wait()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(mine)
-        output = await command(*arguments)
-        finished.set()
-    return output
-
-
-async def create_home(stage, home, *more_endpoints):
-    urls = [f"{chain}={harness.anvil.url}" for chain, harness in stage.harnesses.items()]
-    rpc = [f"--rpc={url}" for url in (*urls, *more_endpoints)]
-    await keeper("init", home, "--standalone", "--quick-keys", "--mode=live", *rpc)
-    stage.localize(home)
-    return "0x" + GuardContext(home).address.hex()
-
-
-def stored(home):
-    with GuardContext(home).open_database() as store:
-        return [signed.order for some in store.signed_orders().values() for signed in some]
 
 
 @pytest.mark.long

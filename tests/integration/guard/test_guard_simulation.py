@@ -20,7 +20,7 @@ from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.sources.keeper_funds import simulate_in_order
 from keeper.guard.store import GuardStore
 from keeper.transactions.lifecycle import OUT_OF_GAS
-from tests.integration.guard.test_guard_orders import (
+from tests.integration.guard.loaned_chains import (
     ETHER_LIMITS,
     FALLEN,
     OWNER,

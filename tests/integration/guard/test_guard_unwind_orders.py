@@ -16,7 +16,7 @@ from keeper.common.units import NO_DEBT
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.routes import QUOTE_LIFETIME_S, SaleAttempt
 from keeper.settings import keys
-from tests.integration.guard.test_guard_cli import create_home, keeper
+from tests.integration.guard.guard_home import create_home, keeper
 from tests.support.guard.chains import refusal, signed_by, undone
 from tests.support.guard.order_setup import with_page
 from tests.support.guard.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order

@@ -17,7 +17,7 @@ from keeper.venues.routes import sources
 from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.swaps.uniswap_v3 import Dex
-from tests.integration.liquidator.test_venue_routes import swap_api
+from tests.integration.liquidator.swap_service import swap_api
 from tests.support.gas.amsterdam import assert_figures, regular_blocks, under_both
 from tests.support.guard.chains import (
     GUARD_SETTINGS,

@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 
 from keeper.trader import Client
-from tests.integration.devnet.test_devnet_scenarios import left_behind, up
-from tests.integration.trader.test_trader_tutorials import Reader, until
+from tests.integration.devnet.scenario_runs import left_behind, up
+from tests.integration.trader.tutorial_reader import Reader, until
 from tests.support.anvil import anvil_binary
 
 __all__ = ["anvil_binary"]

@@ -21,7 +21,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
-from tests.integration.network.test_relay_batches import stage, until
+from tests.integration.network.relay_stage import stage, until
 from tests.support.contracts import E8, ETH_USD, USD
 from tests.support.models.snapshots import CHAIN, setting
 

@@ -16,10 +16,9 @@ from keeper.node.monitoring.alerts import Urgency
 from policies.records.income import IncomeEntry, IncomeKind
 from tests.support.models.clearing import A
 from tests.support.pages.browser import Browser
-from tests.support.pages.dashboard import DashboardFixture, served
-from tests.unit.cli.test_status_text import DESK
+from tests.support.pages.dashboard import READY, DashboardFixture, served
+from tests.unit.cli.venue_status import DESK
 
-READY = "return !document.querySelector('#rest').hidden"
 WIDTHS = (1440, 900, 390)
 HEDGED = {"coin": "ETH", "says": "ETH is 8,000.00 USD long of at most 18,000.00: nothing to do"}
 

@@ -19,7 +19,7 @@ from keeper.settings import config
 from keeper.web.server import Server
 from policies.records.format import RecordWriter, Sealed
 from tests.support.pages.dashboard import DashboardFixture
-from tests.unit.node.test_backup import FILE
+from tests.unit.node.live_config import FILE
 
 
 def test_common_time_formats_are_accepted() -> None:

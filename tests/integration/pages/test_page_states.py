@@ -19,7 +19,7 @@ from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
 from keeper.node.supervisor import locked
 from keeper.settings.sections import Http
 from keeper.web.server import Server
-from tests.integration.pages.test_wallet_page import ACCOUNT, MARKUP, PAYMENT
+from tests.integration.pages.wallet_requests import ACCOUNT, MARKUP, PAYMENT
 from tests.support.conditions import Reports
 from tests.support.models.clearing import ETH, UNIT, USD, A, B, trader
 from tests.support.pages.colours import GREEN_S, seconds_of_green, until_green

@@ -10,7 +10,6 @@ from urllib.error import HTTPError
 
 import pytest
 import trio
-from eth_account import Account
 
 from keeper.bridges.port import BridgeCall
 from keeper.cli.trade.solvency import sign_in_browser
@@ -21,12 +20,10 @@ from keeper.flows.standing.statement import typed_data
 from keeper.guard.setup.signing import page_server
 from keeper.guard.setup.signing.page_server import answer_of_length, ask_in_browser
 from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
+from tests.integration.pages.wallet_requests import ACCOUNT, KEY, MARKUP, PAYMENT
 from tests.support.pages.browser_wallet import BATCHING, BrowserWallet, page_request, signer
-from tests.unit.flows.standing.test_statement import CLAIM, SECRET
+from tests.unit.flows.standing.sample_claim import CLAIM, SECRET
 
-KEY = b"\x07" * 32
-ACCOUNT = Account.from_key(KEY).address
-MARKUP = "<img src=x onerror=alert(1)>"
 TYPED = {
     "types": {
         "EIP712Domain": [{"name": "chainId", "type": "uint256"}],
@@ -36,7 +33,6 @@ TYPED = {
     "domain": {"chainId": 42161},
     "message": {"amounts": [2**256 - 1]},
 }
-PAYMENT = WalletRequest("Pay", BridgeCall(8453, b"\x01" * 20, b"", 10**18), answer_of_length(32))
 
 
 @contextmanager

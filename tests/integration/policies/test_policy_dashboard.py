@@ -16,8 +16,8 @@ from policies.records.format import Decided, ReceiptEntry, UncertifiedBid
 from policies.records.income import IncomeEntry, IncomeKind
 from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 from policies.testing import make_view
-from tests.integration.node.test_operator_dashboard import READY, DashboardFixture, served
 from tests.support.pages.browser import chromium
+from tests.support.pages.dashboard import READY, DashboardFixture, served
 
 ME, WON, LOST = b"m" * 20, b"w" * 32, b"l" * 32
 

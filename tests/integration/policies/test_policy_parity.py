@@ -17,7 +17,7 @@ from policies.api import Kind
 from policies.records.folder import RecordFolder
 from policies.records.format import Decided, decisions_bytes, entries_in, views_of
 from policies.views import DEFINITIONS
-from tests.integration.policies import test_policy_venues as venues
+from tests.integration.policies import lending_bench
 from tests.support.anvil import CACHE
 from tests.support.scenarios import hedging_policy
 from tests.support.timeouts import fail_after
@@ -95,10 +95,10 @@ async def test_every_kind_on_a_devnet(tmp_path, anvil_binary):
 @pytest.mark.npm
 async def test_the_standalone_liquidator(tmp_path, anvil_binary):
     target = policy_file(tmp_path, Kind.LIQUIDATION)
-    async with venues.bench_of(anvil_binary) as bench:
-        market = await venues.lending(bench.harness)
-        await venues.borrow(market, bench.harness.accounts[4], 15_000)
-        await venues.fund(market, bench.keeper)
+    async with lending_bench.bench_of(anvil_binary) as bench:
+        market = await lending_bench.lending(bench.harness)
+        await lending_bench.borrow(market, bench.harness.accounts[4], 15_000)
+        await lending_bench.fund(market, bench.keeper)
         store = Store(":memory:")
         async with bench.runner(market.section(), Mode.SHADOW, store, target=target) as runner:
             await bench.blocks_until(lambda: len(bench.entries) >= 6)

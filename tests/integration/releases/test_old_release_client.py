@@ -19,7 +19,7 @@ from keeper.settings import network
 from keeper.trader import Client, RefusedError
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.venue import perps
-from tests.integration.releases.test_old_release_network import unpacked
+from tests.integration.releases.stored_home import unpacked
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil

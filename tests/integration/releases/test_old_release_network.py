@@ -4,8 +4,6 @@ The owners withdraw everything. The rest belongs to the liquidity pool, which ha
 release's contracts cannot migrate it (docs/reference/contracts.md).
 """
 
-import lzma
-import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -20,13 +18,13 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import balances
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import Anvil, free_port
+from keeper.devnet.chains import Anvil
 from keeper.devnet.results import read_chain, read_events
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.calls import BatchCall
+from tests.integration.releases.stored_home import unpacked
 from tests.support.anvil import chain_of
-from tests.support.shared_data import FORMAT_1
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
@@ -35,23 +33,6 @@ LIMIT_S = 200
 PRICES = {b"ETH-USD": 3_000 * 10**8, b"USDC": 10**8}
 Left = dict[tuple[ChainId, bytes, bytes], int]
 """(chain, account, token) → what its vault holds for it."""
-
-
-def unpacked(folder: Path) -> Path:
-    """Return a copy of the stored home, its ports filled in but for those of the chains."""
-    data = FORMAT_1
-    home = folder / "home"
-    shutil.copytree(data / "home1", home)
-    shutil.copy(data / "password", folder / "password")
-    for path in home.rglob("*.xz"):
-        path.with_suffix("").write_bytes(lzma.decompress(path.read_bytes()))
-        path.unlink()
-    for path in [folder / "password", *(home / "keys").iterdir()]:
-        path.chmod(0o600)
-    text = (home / "keeper.toml").read_text()
-    text = text.replace("@HTTP@", str(free_port())).replace("@P2P@", str(free_port()))
-    (home / "keeper.toml").write_text(text)
-    return home
 
 
 @asynccontextmanager

@@ -10,7 +10,7 @@ from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.nodes.geth import node_report
 from keeper.settings import config
 from keeper.web.client import get_json
-from tests.integration.devnet.test_devnet_scenarios import up
+from tests.integration.devnet.scenario_runs import up
 from tests.support.chains.geth import FINALITY_S, ON_GETH, require_geth
 from tests.support.manual import blocks_of, commands_of
 from tests.support.scenarios import rebate_policy

@@ -5,9 +5,9 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
-from tests.integration.trader.test_trader_positions import ETH, folder, net, sizes
+from tests.integration.trader.venue_steps import ETH, net, sizes
 from tests.support.chains.trader_chains import HUB, USD, VENUE
-from tests.support.chains.trader_venues import client
+from tests.support.chains.trader_venues import client, folder
 
 __all__ = ["client", "folder", "net"]
 pytestmark = pytest.mark.anvil

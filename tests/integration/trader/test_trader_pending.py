@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 from typer.testing import CliRunner
 
@@ -21,16 +20,10 @@ from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.account.newest import read_venue
 from keeper.trader.account.unsent import announced
 from keeper.trader.connection import session
-from keeper.trader.page.forms import AnyForm
 from keeper.trader.venue.opening_turn import opening_turn
-from tests.integration.trader.test_trader_positions import finalize
-from tests.integration.trader.test_trader_statement import answers, sealed
-from tests.support.chains.trader_chains import (
-    HUB,
-    KEY,
-    OTHER_VENUE,
-    VENUE,
-)
+from tests.integration.trader.keeper_answers import answers, sealed
+from tests.integration.trader.venue_steps import finalize, order, plan
+from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, VENUE
 from tests.support.chains.trader_venues import client, folder, keeper, served
 
 __all__ = ["answers", "client", "folder", "keeper"]
@@ -43,15 +36,6 @@ def net(folder, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     with served(folder, Client(folder, KEY, timeout=60), 5_000) as both:
         yield both
-
-
-def plan(client, side, size):
-    form = {"form": "trade", "market": "ETH-USD", "chain": str(VENUE), "side": side, "size": size}
-    return msgspec.convert(form, AnyForm).plan(client)
-
-
-def order(client, size, **terms):
-    return client.order("ETH-USD", size, chain=VENUE, **terms)
 
 
 def held(client):

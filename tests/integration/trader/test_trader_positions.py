@@ -29,35 +29,22 @@ from keeper.trader.venue.feed_checks import close_warning
 from keeper.transactions.sessions import session_sender
 from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.web.server import Server
-from tests.support.chains.trader_chains import (
-    HUB,
-    KEY,
-    OTHER_VENUE,
-    USD,
-    VENUE,
+from tests.integration.trader.venue_steps import (
+    ETH,
+    STALLED,
+    finalize,
+    let_pass,
+    net,
+    publish,
+    sizes,
 )
-from tests.support.chains.trader_venues import client, folder, keeper, served
+from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
+from tests.support.chains.trader_venues import client, folder, keeper
 from tests.support.chains.two_market_venue import terms as trigger_terms
 from tests.support.servers.alert_receiver import Receiver
 
-__all__ = ["client", "folder", "keeper"]
+__all__ = ["client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil
-ETH = 10**8
-
-
-@pytest.fixture
-def net(folder, tmp_path):
-    with served(folder, Client(folder, KEY, state_dir=tmp_path, timeout=60), 2_000) as both:
-        yield both
-
-
-def sizes(client):
-    return {position.chain: position.size for position in client.show().positions}
-
-
-def finalize(client, *chains):
-    for chain in chains:
-        client.connection.request(chain, "anvil_mine", 3, decode=str)
 
 
 def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(client, keeper):
@@ -79,11 +66,6 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(client, keeper)
     state = client.show()
     assert (len(keeper.credits), state.venues[0].credit_uusd) == (1, 0)
     assert state.balances[0].wallet == 8_000 * USD + paid.amount
-
-
-def publish(keeper, dollars):
-    for venue in (VENUE, OTHER_VENUE):
-        keeper.publish(venue, dollars)
 
 
 @pytest.mark.parametrize(("is_short", "price"), [(False, 3_070), (True, 2_930)])
@@ -722,14 +704,6 @@ async def test_a_trader_sees_the_rate_after_its_order_and_opens_where_it_is_lowe
         nursery.start_soon(server.serve, await server.listen(""))
         await trio.to_thread.run_sync(look)
         nursery.cancel_scope.cancel()
-
-
-def let_pass(client, seconds):
-    client.connection.request(VENUE, "evm_increaseTime", seconds)
-    finalize(client, VENUE)
-
-
-STALLED = f"an order in ETH-USD on chain {VENUE} waits for its feed's next round"
 
 
 def test_a_close_that_times_out_without_a_quote_names_that_cause(

@@ -26,15 +26,14 @@ from keeper.trader.protection.closes import close_all
 from keeper.trader.venue.perps import read_market
 from keeper.trader.venue.trigger_limits import limit_of
 from keeper.trader.venue.trigger_outlook import TriggerOutlook
-from tests.integration.trader.test_trader_positions import finalize, sizes
-from tests.integration.trader.test_trader_statement import (
-    answers,
+from tests.integration.trader.bitcoin_account import (
     register_exit_key,
-    sealed,
     with_bitcoin,
     with_bitcoin_cut,
 )
-from tests.integration.trader.test_trader_triggers import E8, change, folder, net, run, said, stored
+from tests.integration.trader.keeper_answers import answers, sealed
+from tests.integration.trader.trigger_venues import E8, change, folder, net, run, said, stored
+from tests.integration.trader.venue_steps import finalize, sizes
 from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, VENUE
 from tests.support.chains.trader_venues import client, keeper
 

@@ -16,10 +16,11 @@ from keeper.trader import RefusedError
 from keeper.trader.account import order_queue
 from keeper.trader.account.keepers import quotes as keeper_quotes
 from keeper.trader.connection.session import ContractCall
-from tests.integration.trader.test_trader_positions import ETH, folder, net, sizes
-from tests.integration.trader.test_trader_statement import answers
+from tests.integration.trader.keeper_answers import answers
+from tests.integration.trader.venue_steps import ETH, net, sizes
 from tests.support.anvil import anvil_binary
 from tests.support.chains.trader_chains import OTHER_VENUE, USD, VENUE
+from tests.support.chains.trader_venues import folder
 
 __all__ = ["answers", "anvil_binary", "folder", "net"]
 pytestmark = pytest.mark.anvil

@@ -9,7 +9,9 @@ import pytest
 from keeper.common.errors import LocalError
 from keeper.trader import StillPendingError
 from keeper.trader.connection import session
-from tests.integration.trader.test_trader_positions import VENUE, folder, net, sizes
+from tests.integration.trader.venue_steps import net, sizes
+from tests.support.chains.trader_chains import VENUE
+from tests.support.chains.trader_venues import folder
 
 __all__ = ["folder", "net"]
 pytestmark = pytest.mark.anvil

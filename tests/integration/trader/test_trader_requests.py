@@ -17,17 +17,10 @@ from keeper.trader.account import request_delays
 from keeper.trader.account.statement import read_statement
 from keeper.trader.intents import pool_steps
 from keeper.trader.page import forms
-from tests.integration.trader.test_trader_positions import (
-    ETH,
-    finalize,
-    folder,
-    net,
-    publish,
-    sizes,
-)
-from tests.integration.trader.test_trader_statement import answers, sealed
+from tests.integration.trader.keeper_answers import answers, sealed
+from tests.integration.trader.venue_steps import ETH, finalize, net, publish, sizes
 from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
-from tests.support.chains.trader_venues import client, keeper
+from tests.support.chains.trader_venues import client, folder, keeper
 
 __all__ = ["answers", "client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil

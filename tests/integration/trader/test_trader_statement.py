@@ -1,19 +1,13 @@
 """An account's statement at real venues, with keepers that are honest, old, absent or lying."""
 
 import json
-import operator
-import time
 from dataclasses import replace
 
 import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.cli.main import app
-from keeper.common.legs import LegKind
-from keeper.common.units import symbol_text
-from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.cover import CoverLevel
 from keeper.margin.engine import FUNDING_UNIT
@@ -22,59 +16,28 @@ from keeper.snapshot.queries.objects import (
     AccountPool,
     AccountRequest,
     AwardCharge,
-    CutBalance,
-    CutChain,
     FundingIndex,
     QueuePlace,
 )
 from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader import Client
 from keeper.trader.account import newest as account_reads
-from keeper.trader.account import rates, unpaid_gains
-from keeper.trader.account.final_state import read_final
-from keeper.trader.account.keepers import answers as keeper_answers
-from keeper.trader.account.keepers import quotes as keeper_quotes
-from keeper.trader.account.newest import read_newest
+from keeper.trader.account import unpaid_gains
 from keeper.trader.account.statement import read_statement
-from keeper.trader.connection.session import ContractCall
 from keeper.trader.page.forms import AnyForm
-from tests.integration.trader.test_trader_positions import (
-    ETH,
-    finalize,
-    folder,
-    net,
-    publish,
-    sizes,
+from tests.integration.trader.bitcoin_account import (
+    BITCOIN,
+    register_exit_key,
+    with_bitcoin,
+    with_bitcoin_cut,
 )
+from tests.integration.trader.keeper_answers import answers, sealed
+from tests.integration.trader.venue_steps import ETH, finalize, net, publish, sizes
 from tests.support.chains.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
-from tests.support.chains.trader_venues import client, keeper
-from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
+from tests.support.chains.trader_venues import client, folder, keeper
 
-__all__ = ["client", "folder", "keeper", "net"]
+__all__ = ["answers", "client", "folder", "keeper", "net"]
 pytestmark = pytest.mark.anvil
-BITCOIN = 31_600
-
-
-@pytest.fixture
-def answers(monkeypatch):
-    """Serve each entry of a dictionary as every answer of the keeper at `url/KEY`.
-
-    A busy machine must not make a keeper late or stale. So the client waits long, and a function
-    in an entry is called for each request.
-    """
-    for module in (keeper_answers, keeper_quotes, rates):
-        monkeypatch.setattr(module, "TIMEOUT_S", 60)
-    served = {}
-
-    class Handler(QuietHandler):
-        def do_GET(self):
-            answer = served.get(self.path.split("/")[1])
-            body = json.dumps(answer, default=operator.call).encode()
-            self.reply(200 if answer else 404, body)
-
-    with LoopbackServer(Handler) as server:
-        served["url"] = server.origin
-        yield served
 
 
 @pytest.fixture
@@ -89,38 +52,6 @@ def trader(client, folder, answers):
         return Client(folder, KEY, api=urls, state_dir=client.state_dir, timeout=60)
 
     return with_keepers
-
-
-def sealed(client, debt=0, payable_ppm=USD, **changes):
-    """Return a keeper's answer at the final blocks."""
-    link = client.connection
-    final = read_final(link, read_newest(link))
-    legs = [
-        {
-            "chain": leg.chain,
-            "venue": "0x" + leg.venue.hex(),
-            "market": symbol_text(leg.market),
-            "kind": "perp" if leg.kind is LegKind.PERP else "collateral",
-            "size": leg.size,
-            "quote_uusd": leg.quote,
-            "funding": leg.funding,
-        }
-        for leg in final.legs
-    ]
-    if debt:
-        vault = "0x" + link.chain(VENUE).vault.hex()
-        legs.append(legs[-1] | {"venue": vault, "size": 0, "quote_uusd": -debt * USD, "funding": 0})
-    cut = []
-    for chain, number in final.cut.items():
-        block = link.request(chain, "eth_getBlockByNumber", hex(number), False)
-        realised = final.realised[chain]
-        cut.append(CutChain(chain, number, block["hash"], 0, realised, payable_ppm).json())
-    balances = [
-        CutBalance(chain, "0x" + vault.hex(), symbol_text(asset), amount, 0).json()
-        for (chain, vault, asset), amount in final.balances.items()
-    ]
-    basis = {"network": "0x" + link.spec.id.hex(), "cut": cut, "balances": balances, "requests": []}
-    return {"legs": legs, "time": int(time.time()), **basis, **changes}
 
 
 def protect(client, level, **options):
@@ -250,25 +181,6 @@ def test_show_names_a_gain_that_is_too_small_for_a_transfer(
     state = Client(folder, KEY, index=1, api=urls, state_dir=empty.state_dir).show()
     assert state.unknown == {}
     assert (f"a gain of ${gain}.00 is unpaid" in " ".join(state.warnings)) == is_too_small
-
-
-def with_bitcoin(owner):
-    """Add a Bitcoin chain to a client's network. Its coin is priced like the hub's token."""
-    link = owner.connection
-    coins = replace(link.chain(HUB), id=BITCOIN, ledger="bitcoin-regtest", feeds=())
-    founding = Parameters.devnet([HUB, VENUE, OTHER_VENUE, BITCOIN])
-    link.spec = replace(link.spec, chains=(*link.spec.chains, coins), parameters=founding.encode())
-    return owner
-
-
-def with_bitcoin_cut(answer):
-    block = answer["cut"][0] | {"chain": BITCOIN, "time": int(time.time())}
-    return answer | {"cut": [*answer["cut"], block]}
-
-
-def register_exit_key(client):
-    data = encode_call("Vault", "request_withdraw", 0, EXIT_KEY_TOKEN, 7, b"\x01" * 20)
-    client.connection.send(HUB, [ContractCall(client.connection.chain(HUB).vault, data)], "")
 
 
 def planned_close(client):

@@ -10,9 +10,8 @@ from keeper.trader import Client, RefusedError
 from keeper.trader.account import order_queue
 from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.session import ContractCall
-from tests.integration.trader.test_trader_pending import order, plan
-from tests.integration.trader.test_trader_positions import STALLED, finalize, let_pass
-from tests.integration.trader.test_trader_triggers import net, said
+from tests.integration.trader.trigger_venues import net, said
+from tests.integration.trader.venue_steps import STALLED, finalize, let_pass, order, plan
 from tests.support.chains.trader_chains import HUB, KEY, USD, VENUE, running_chains
 from tests.support.chains.trader_venues import client, keeper
 

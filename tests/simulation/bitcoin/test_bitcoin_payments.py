@@ -12,15 +12,15 @@ from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
 from keeper.snapshot.clearing import balances
 from keeper.snapshot.settlement import bitcoin as settlement
-from tests.simulation.bitcoin import test_bitcoin_clearing as clearing
+from tests.simulation.bitcoin import coin_model
 from tests.support.bitcoin.model import ACCOUNTS, COIN, KEYS, CoinEnv
 from tests.support.models.clearing import E8, ETH, HOUSE, INSURANCE, USD, WETH, A, B
 
-ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
+ALICE, PAYEE = coin_model.ALICE, coin_model.PAYEE
 
 
 def opened(deposit=200 * COIN):
-    return clearing.opened(deposit)
+    return coin_model.opened(deposit)
 
 
 def mined(env, payments):
@@ -76,9 +76,9 @@ def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(
 
 
 def test_a_debt_that_coin_dust_secures_holds_back_only_its_amount_of_a_gain():
-    env = clearing.CoinEnv()
+    env = coin_model.CoinEnv()
     env.pay_in(100_000)
-    env.deposit(pool := pool_account(clearing.WITH_COINS, A), A, 10**20, WETH)
+    env.deposit(pool := pool_account(coin_model.WITH_COINS, A), A, 10**20, WETH)
     env.views(3)
     for chain, result, payer in ((A, 7_800 * USD, pool), (B, -20 * USD, HOUSE)):
         env.chains[chain].add_realised(ALICE, result)
@@ -89,7 +89,7 @@ def test_a_debt_that_coin_dust_secures_holds_back_only_its_amount_of_a_gain():
 
 
 def test_each_payment_in_flight_has_its_own_fee_reserve():
-    env = clearing.CoinEnv()
+    env = coin_model.CoinEnv()
     env.pay_in(COIN)
     env.views(3)
     half = env.balance_of(ALICE) // 2
@@ -97,7 +97,7 @@ def test_each_payment_in_flight_has_its_own_fee_reserve():
         env.coins.asked = [WithdrawalRequest(ALICE, half, PAYEE, nonce)]
         env.view()
     assert len(env.snapshot.state.outstanding) == 1
-    env.coins.asked = [WithdrawalRequest(ALICE, half - fee_reserve(clearing.SPEC), PAYEE, 3)]
+    env.coins.asked = [WithdrawalRequest(ALICE, half - fee_reserve(coin_model.SPEC), PAYEE, 3)]
     assert len(env.view().state.outstanding) == 2
 
 
@@ -131,7 +131,7 @@ def test_a_payment_of_all_coins_follows_an_expensive_move(kind):
 
 
 def test_a_withdrawal_of_all_coins_is_paid_after_an_expensive_move():
-    env = clearing.CoinEnv()
+    env = coin_model.CoinEnv()
     env.coins.rate = 30_000
     env.pay_in(COIN)
     env.views(3)
@@ -172,13 +172,13 @@ def test_every_fee_increase_adds_at_least_one_unit_per_virtual_byte(first):
 
 
 def test_the_first_increase_of_a_waiting_withdrawal_follows_the_agreed_rate():
-    env = clearing.CoinEnv()
+    env = coin_model.CoinEnv()
     env.pay_in(COIN)
     env.views(3)
     env.coins.asked = [WithdrawalRequest(ALICE, COIN // 2, PAYEE, 1)]
     env.view()
     env.coins.rate = 40_000
-    env.pass_views(settlement.bump_after_blocks(clearing.SPEC) + 1)  # nothing is mined
+    env.pass_views(settlement.bump_after_blocks(coin_model.SPEC) + 1)  # nothing is mined
     (payment,) = settlement.payments_of(env.snapshot.state.rules[settlement.NAME])[env.coins.id]
     assert list(fee_rates(env.coins.network, payment)) == [1_000, 40_000]
 
@@ -336,7 +336,7 @@ def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
 
 def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch):
     monkeypatch.setitem(MAX_IN_FLIGHT, "Release", 2)
-    env = clearing.CoinEnv()
+    env = coin_model.CoinEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     env.pay_in(200 * COIN)
     env.views(3)
@@ -366,7 +366,7 @@ def test_coins_of_an_unmined_release_do_not_postpone_a_liquidation():
 
 
 def test_an_account_that_withdraws_all_its_coins_keeps_its_place_until_they_are_mined():
-    env = clearing.CoinEnv()
+    env = coin_model.CoinEnv()
     env.pay_in(200 * COIN)
     env.views(10)
     env.coins.asked = [WithdrawalRequest(ALICE, amount := env.balance_of(ALICE), PAYEE, 1)]

@@ -8,8 +8,9 @@ from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.payments import spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Transaction
 from keeper.common.units import PPM
+from keeper.devnet.nodes.litecoind import CHAIN
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
-from tests.simulation.bitcoin.test_bitcoin_clearing import ALICE, CHAIN, PAYEE, CoinEnv
+from tests.simulation.bitcoin.coin_model import ALICE, PAYEE, CoinEnv
 from tests.support.bitcoin.model import COIN, KEYS
 from tests.support.models.clearing import E8, ETH, HOUSE, INSURANCE, USD, A, B, trader
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.faults.test_faults import harness
+from tests.simulation.faults.harness_runs import harness
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.usefixtures("anvil_binary")]
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.simulation.faults.harness_runs import harness
 from tests.support.faults.pinned import PINNED
-from tests.support.figures import lines_of
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.usefixtures("anvil_binary")]
 
@@ -19,11 +19,6 @@ SLICE = (
     "kill-after@*@eth_sendRawTransaction*+0",
     "reorg@base@eth_sendRawTransaction*",
 )
-
-
-def harness(*options, bench="faults"):
-    """Return the JSON lines of a run without violations."""
-    return lines_of(f"scripts.benches.{bench}", *options)
 
 
 def test_a_bridged_rescue_survives_a_slice_of_the_sweep():

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from keeper.snapshot.derive import NO_BOOK, MissingInputs, derive
-from tests.properties import test_clearing_conservation
+from tests.properties import clearing_histories
 from tests.support.campaign import moves as campaign
 from tests.support.campaign import network as campaign_network
 from tests.support.models import clearing as clearing_model
@@ -35,7 +35,7 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("still", [True, False])
 def test_caches_match_recomputation_on_a_model_history(seed: int, still: bool) -> None:
-    assert test_clearing_conservation.run(seed, still, 80)
+    assert clearing_histories.run(seed, still, 80)
 
 
 def test_caches_match_recomputation_on_a_contract_history() -> None:
@@ -49,13 +49,13 @@ def test_dust_accounts_do_not_affect_other_accounts() -> None:
         for number in range(1, 20):
             env.deposit(
                 clearing_model.trader(number),
-                test_clearing_conservation.A,
-                100 * test_clearing_conservation.USD + number,
+                clearing_histories.A,
+                100 * clearing_histories.USD + number,
             )
         for number in range(1_000, 1_000 + dust):
-            env.deposit(clearing_model.trader(number), test_clearing_conservation.A, 1 + number % 3)
+            env.deposit(clearing_model.trader(number), clearing_histories.A, 1 + number % 3)
         env.view()
-        env.prices[test_clearing_conservation.ETH] += 10**8
+        env.prices[clearing_histories.ETH] += 10**8
         views.append(env.view())
     few, many = views
     assert many.header.totals.accounts == few.header.totals.accounts + 0

@@ -8,7 +8,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Wei
 from keeper.transactions.request import TaskState
-from tests.simulation.transactions.test_executor_senders import make_request, rig
+from tests.simulation.transactions.executor_rig import make_request, rig
 
 
 def counted(metrics, label):

@@ -18,13 +18,7 @@ from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, Tran
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import SenderRole, TaskState
 from keeper.transactions.signing.signer import UnsignedTransaction, unsigned_of
-from tests.simulation.transactions.test_executor_senders import (
-    CHAIN,
-    SIGNERS,
-    Rig,
-    make_request,
-    rig,
-)
+from tests.simulation.transactions.executor_rig import CHAIN, SIGNERS, Rig, make_request, rig
 
 GWEI = 10**9
 URGENT = SIGNERS[SenderRole.URGENT]

@@ -20,7 +20,6 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts import encode_call, leaves
 from keeper.contracts.order import filled_event
 from keeper.contracts.standby import StandbyTerms
-from tests.contracts.flows.test_contracts_intents import order as intent_order
 from tests.support.chains.breaker_votes import by_quorum
 from tests.support.contracts import (
     BREAKER_STEPS,
@@ -58,6 +57,7 @@ from tests.support.contracts import (
     vote_quote,
     voted,
 )
+from tests.support.flows.onchain_orders import order as intent_order
 from tests.support.gas.amsterdam import Machine, node_process
 from tests.support.protocols import morpho
 

@@ -77,6 +77,8 @@ from tests.support.models.clearing import (
     trader,
 )
 
+READY = "return !document.querySelector('#rest').hidden"
+"""A script that tells whether the page has shown its first answer."""
 ME = b"\x64" * 20
 KEEPERS = tuple(bytes([100 + i]) * 20 for i in range(4))
 NOW = 1_000.0

@@ -1,7 +1,7 @@
 """Route checks name each fault of the contracts, the services or the gas before funds leave."""
 
 from types import SimpleNamespace
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import urlsplit
 
 import pytest
 import trio
@@ -12,22 +12,25 @@ from keeper.bridges.port import Crossing, LaneTerms, Transfer, amount_after_fees
 from keeper.bridges.quotes import GasFunds, amount_text, check_routes, token_mismatch
 from keeper.bridges.services import ServiceAnswer, fetch_json, fetch_proof
 from keeper.bridges.settings import bridges_of
-from keeper.chain.port import BlockRef, Simulation
+from keeper.chain.port import BlockRef
 from keeper.common.errors import ConfigError
-from keeper.common.hashing import keccak
 from keeper.common.timing.background import background_tasks
 from keeper.common.units import symbol
 from keeper.devnet.chains import free_port
 from keeper.web.server import Response, Server
+from tests.unit.bridges.stub_routes import (
+    ARBITRUM,
+    BASE,
+    FEES,
+    ME,
+    STRANGER,
+    USD,
+    chain_of,
+    service,
+)
 
-BASE, ARBITRUM, USD, ME = 8453, 42161, 10**6, b"\x77" * 20
-STRANGER = "0x" + "66" * 20
 DEPOSIT_TYPES = ["bytes32"] * 4 + ["uint256"] * 3 + ["bytes32", "uint32", "uint32", "bytes"]
 GAS = dict.fromkeys((BASE, ARBITRUM), GasFunds(10**18, 10**9))
-FEES = [
-    {"finalityThreshold": 1000, "minimumFee": 1.3},
-    {"finalityThreshold": 2000, "minimumFee": 0},
-]
 
 
 def bridge_of(kind, asset="USDC", origin=None, **changes):
@@ -35,45 +38,6 @@ def bridge_of(kind, asset="USDC", origin=None, **changes):
     row["chains"][str(ARBITRUM)] |= origin or {}
     row = {key: value for key, value in row.items() if value is not None}
     return bridges_of({"it": row}, bytes(32), "keeper.toml")[0]
-
-
-def chain_of(chain, allowance):
-    """Return a chain on which the built-in contracts answer as their sources define."""
-    cctp = known.table()["cctp"]
-    values = {
-        "balanceOf(address)": 5_000 * USD, "allowance(address,address)": allowance, "decimals()": 6,
-        "remoteTokenMessengers(uint32)": int(cctp["messenger"], 16), "fillDeadlineBuffer()": 21_600,
-        "localMessageTransmitter()": int(cctp["transmitter"], 16),
-        "localDomain()": known.cctp_domain(chain),
-        "wrappedNativeToken()": int.from_bytes(known.tokens(chain)["WETH"]),
-    }  # fmt: skip
-    answers = {keccak(name.encode())[:4]: value for name, value in values.items()}
-
-    async def calls(calls, _):
-        return [Simulation(True, answers.get(call.data[:4], 0).to_bytes(32)) for call in calls]
-
-    return SimpleNamespace(calls=calls)
-
-
-def service(status=200, fees=FEES, allowance=10**7, gas=10_000, ppm=300, instant=20_000 * USD):
-    async def fetch(_, url, _headers=None):
-        path, query = urlsplit(url).path, parse_qs(urlsplit(url).query)
-        if status != 200:
-            return ServiceAnswer(error=f"it answered HTTP {status}", status=status)
-        if path.endswith("/suggested-fees"):
-            total = gas + int(query["amount"][0]) * ppm // 10**6
-            parts = {"totalRelayFee": {"total": str(total)}, "relayerGasFee": {"total": str(gas)}}
-            deposit = {"exclusiveRelayer": STRANGER, "exclusivityDeadline": 3, "fillDeadline": "9"}
-            return ServiceAnswer(parts | deposit | {"estimatedFillTimeSec": 45})
-        if path.endswith("/limits"):
-            return ServiceAnswer({"minDeposit": "50000", "maxDepositInstant": str(instant)})
-        bodies = {
-            "/v2/burn/USDC/fees/3/6": fees,
-            "/v2/fastBurn/USDC/allowance": {"allowance": allowance},
-        }
-        return ServiceAnswer(bodies[path])
-
-    return fetch
 
 
 async def check(bridge, gas=GAS, approved=0, down=None, **answers):

@@ -10,7 +10,7 @@ import trio
 from keeper.chain.evm.fees import SCHEDULE_CHECK_S
 from keeper.chain.gas_estimates import MAX_AGE_S, MEASURED, CallKind, GasEstimates
 from keeper.common.abi import calldata
-from tests.unit.chain.test_malicious_responses import Scripted, chain_of, told
+from tests.unit.chain.scripted_endpoint import Scripted, chain_of, told
 
 BLOCK = "eth_getBlockByNumber"
 OSAKA, AMSTERDAM = {"number": "0x1"}, {"number": "0x2", "blockAccessListHash": "0x" + "11" * 32}

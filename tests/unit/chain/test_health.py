@@ -10,7 +10,7 @@ from keeper.chain.health import ChainHealth
 from keeper.chain.port import Level
 from keeper.chain.rpc import endpoint_down
 from tests.support.blocks import in_background
-from tests.unit.chain.test_follower import CHAIN, Blocks
+from tests.unit.chain.timed_blocks import CHAIN, Blocks
 
 
 class SlowChain(Blocks):

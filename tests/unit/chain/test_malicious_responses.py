@@ -12,56 +12,31 @@ import trio.testing
 
 from keeper.chain import rpc
 from keeper.chain.evm import codec
-from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.mpt import EMPTY_ROOT
-from keeper.chain.finality import DepthFinality, LightClientFinality, Tag
+from keeper.chain.finality import LightClientFinality, Tag
 from keeper.chain.port import Call, ChainEvent, Fees, Level
 from keeper.chain.rpc import Request, RpcError, endpoint_down
 from keeper.chain.tracker import NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.units import BlockNumber, ChainId, Wei
+from keeper.common.units import BlockNumber, Wei
 from keeper.transactions import fees
 from tests.support.blocks import raises_fault
 from tests.support.chains.light_client import execution_block
+from tests.unit.chain.scripted_endpoint import (
+    BLOCK,
+    CHAIN,
+    OURS,
+    OUTSIDER,
+    RECEIPT,
+    TOPIC,
+    Scripted,
+    chain_of,
+    told,
+)
 
-CHAIN = ChainId(7)
-BLOCK = execution_block(5, b"\x04" * 32, 1_700_000_000)
-OURS, OUTSIDER, TOPIC = b"\xaa" * 20, b"\xbb" * 20, b"\x07" * 32
 ENDLESS = "0x" + "f" * 70_000
-
-
-class Scripted:
-    """An endpoint with scripted answers, which can also leave a request unanswered."""
-
-    def __init__(self, name: str, answers: dict[str, Any]) -> None:
-        self.name, self.answers, self.delay = name, answers, 0.0
-        self.asked, self.answered = list[str](), list[str]()
-
-    async def run(self) -> None:
-        await trio.sleep_forever()
-
-    async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
-        self.asked.append(method)
-        answer = self.answers.get(method)
-        if answer == "silence":
-            await trio.sleep_forever()
-        await trio.sleep(self.delay)
-        self.answered.append(method)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
-
-    async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        return [await self.call(*request) for request in requests]
-
-    async def aclose(self) -> None:
-        self.answers = {}
-
-
-def chain_of(*endpoints: Scripted, **options: Any) -> EvmChain:
-    return EvmChain(CHAIN, endpoints, options.pop("finality", DepthFinality(1)), **options)
 
 
 def numbered(number: int, parent: bytes) -> dict[str, Any]:
@@ -134,17 +109,6 @@ def test_a_field_cannot_take_the_place_of_another() -> None:
 _LATER = ("withdrawalsRoot", "blobGasUsed", "excessBlobGas", "parentBeaconBlockRoot")
 
 
-RECEIPT = {
-    "transactionHash": "0x" + "aa" * 32,
-    "blockNumber": "0x5",
-    "blockHash": BLOCK["hash"],
-    "status": "0x1",
-    "gasUsed": "0x5208",
-    "effectiveGasPrice": "0x7",
-    "logs": [],
-}
-
-
 @pytest.mark.parametrize("field", ["blockNumber", "gasUsed", "effectiveGasPrice", "status"])
 def test_a_receipt_with_an_out_of_range_field_is_an_endpoint_fault(field: str) -> None:
     assert codec.receipt(CHAIN, RECEIPT).fee == 21_000 * 7
@@ -174,10 +138,6 @@ def test_a_block_number_must_follow_its_parents() -> None:
 
 
 # time and price --------------------------------------------------------------------------------
-
-
-def told(base: int, tip: int) -> dict[str, Any]:
-    return {"eth_feeHistory": {"baseFeePerGas": [hex(base)], "reward": [[hex(tip)]]}}
 
 
 @pytest.mark.parametrize(

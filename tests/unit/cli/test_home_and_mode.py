@@ -1,6 +1,5 @@
 """The default home, `keeper init` on a fresh volume, `keeper mode`, and typed amounts."""
 
-import json
 import re
 import socket
 from types import SimpleNamespace
@@ -24,16 +23,7 @@ from keeper.settings.promotion import name_policy
 from keeper.standalone.node import StandaloneNode
 from tests.support import conditions
 from tests.support.timeouts import fail_after
-
-INIT = ("init", "--standalone", "--quick-keys", "--rpc", "base=http://127.0.0.1:9")
-
-
-def keeper(*arguments):
-    done = CliRunner().invoke(
-        app, arguments, env={"KEEPER_PASSWORD": "secret"}, catch_exceptions=False
-    )
-    assert done.exit_code == 0, done.output
-    return json.loads(done.stdout) if "--json" in arguments else done.output
+from tests.unit.cli.home_commands import INIT, keeper
 
 
 @pytest.fixture

@@ -17,16 +17,8 @@ from keeper.guard.setup.options import parse_millionths
 from keeper.settings import config
 from keeper.settings.promotion import promote_home
 from tests.support.models.clearing import NETWORK
+from tests.unit.cli.operator_config import FILE
 
-FILE = """[node]  # mine
-mode = 'off'
-[p2p]
-listen = "/ip4/127.0.0.1/tcp/1"
-[http]
-port = 1
-[chains.1]
-rpc = ["http://127.0.0.1:1/secret"]
-"""
 RIGHT = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
 
 

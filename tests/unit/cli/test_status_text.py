@@ -17,13 +17,8 @@ from keeper.snapshot.competition.state import AwardState, MissedTurns
 from keeper.snapshot.state import EMPTY_STATE
 from tests.support.models.clearing import A, B
 from tests.support.pages.dashboard import ME, DashboardFixture
-from tests.unit.cli.test_operator_commands import FILE
-
-DESK = {
-    "venue": "aave", "chain": 8453, "people": 1_204, "near": 3, "predicted_uusd": 31_500_000,
-    "realised_uusd": 30_250_000, "kept_uusd": 0, "acts": {"succeeded": 2, "reverted": 1},
-    "notes": "", "trouble": "",
-}  # fmt: skip
+from tests.unit.cli.operator_config import FILE
+from tests.unit.cli.venue_status import DESK
 
 
 def test_the_status_text_has_no_raw_amounts_and_no_nested_names(

@@ -13,21 +13,16 @@ from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.contracts.port import Call
 from keeper.liquidator.dispatcher import ActDispatcher
-from keeper.liquidator.execution import (
-    SINGLE_CALL_STEP,
-    ActStore,
-    StartedAct,
-    StoredCall,
-)
+from keeper.liquidator.execution import SINGLE_CALL_STEP, ActStore, StartedAct, StoredCall
 from keeper.liquidator.services import RunnerServices
 from keeper.transactions.profit import NATIVE, Price
 from keeper.transactions.request import SenderRole
 from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import OpenTasks, Whole
 from policies.records.format import ReceiptEntry
-from tests.simulation.transactions.test_executor_senders import CHAIN, SIGNERS, rig
+from tests.simulation.transactions.executor_rig import CHAIN, SIGNERS, rig
 from tests.support.chains.chain_ports import ECHO, ETH
-from tests.unit.liquidator.test_runner import ACT, CLOSE, SALE, TASK, VIEW, change
+from tests.unit.liquidator.sample_act import ACT, CLOSE, SALE, TASK, VIEW, change
 
 
 @asynccontextmanager

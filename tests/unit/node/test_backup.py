@@ -36,17 +36,8 @@ from p2p.frost.signlock import SqliteSignLock
 from p2p.identity import peer_id_of
 from policies.sandbox.process import PolicySpec
 from tests.support.models.clearing import NETWORK
+from tests.unit.node.live_config import FILE
 
-FILE = """[node]
-mode = "live"
-password_file = "password"
-[p2p]
-listen = "/ip4/127.0.0.1/tcp/1"
-[http]
-port = 1
-[chains.1]
-rpc = ["http://127.0.0.1:1"]
-"""
 KEY_FILES = {"keys/operator.key", "keys/identity.key", "keys/encryption.pub", "keys/epoch-1.voted"}
 
 

@@ -22,12 +22,12 @@ from keeper.node import startup, supervisor
 from keeper.node.log_writer import MAX_QUEUED_LINES, LogWriter
 from keeper.settings import config
 from keeper.settings.keys import Keys
-from keeper.settings.sections import Http, NodeSection, Notify
 from keeper.standalone import node as standalone
 from keeper.standalone.services import register_services
 from keeper.web import client
 from tests.support.models.clearing import NETWORK, ClearingEnv
 from tests.support.peers.ports import free_ports
+from tests.unit.node.supervisor_settings import Settings
 
 
 def test_a_home_has_one_keeper_at_a_time(tmp_path: Path) -> None:
@@ -52,14 +52,6 @@ def test_a_home_is_locked_on_a_full_disk_too(
         pytest.raises(ConfigError, match="is using this directory"),
     ):
         supervisor.locked(tmp_path).__enter__()
-
-
-class Settings:
-    """The parts of a configuration that `supervise` reads."""
-
-    def __init__(self, home: Path, port: int) -> None:
-        self.home, self.store_file, self.notify = home, home / "keeper.db", Notify()
-        self.http, self.node = Http(host="127.0.0.1", port=port), NodeSection(mode="shadow")
 
 
 async def test_a_node_waits_while_another_program_writes(

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.node.systemd import render
-from tests.unit.node.test_backup import FILE
+from tests.unit.node.live_config import FILE
 
 
 def test_systemd_accepts_the_unit_and_rates_it_as_sandboxed(tmp_path: Path) -> None:

@@ -17,7 +17,6 @@ from keeper.snapshot.derive import Snapshot, derive
 from keeper.snapshot.header import PAYLOAD_CODEC
 from keeper.snapshot.state import decode_state
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
-from p2p.types import SignedObservation
 from tests.support.models.snapshots import (
     CHAIN,
     CONFIG,
@@ -30,19 +29,7 @@ from tests.support.models.snapshots import (
     setting,
     signed,
 )
-
-ALICE = keccak(b"alice")
-
-
-def env(blocks: int = 3) -> MemoryTables:
-    tables = MemoryTables()
-    for number in range(1, blocks + 1):
-        tables.add(number, [balance_log(ALICE, number * 1_000_000)])
-    return tables
-
-
-def candidate_of(*observations: SignedObservation) -> Candidate:
-    return Candidate(CONFIG, 1, 1, observations)
+from tests.unit.snapshot.sample_candidates import ALICE, candidate_of, env
 
 
 def proposal(tables: MemoryTables) -> tuple[Candidate, Valid]:

@@ -9,7 +9,7 @@ from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
 from keeper.snapshot.competition.tasks.task import MAX_TASKS
 from tests.support.models.clearing import USD, A, B, fields, trader
 from tests.support.models.slow_finality import SlowNetwork, main_parameters, with_rates
-from tests.unit.snapshot.competition.test_bounds import CHAINS, WIDEST
+from tests.unit.snapshot.competition.widest_decisions import CHAINS, WIDEST
 
 
 def test_the_limits_of_all_rules_fit_in_the_agreed_state() -> None:

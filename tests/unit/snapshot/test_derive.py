@@ -16,11 +16,7 @@ from keeper.snapshot.decisions import MAX_NONCE, DecisionRule
 from keeper.snapshot.derive import MAX_DECISIONS, derive
 from keeper.snapshot.holdings import MAX_LEG
 from keeper.snapshot.settlement import attest, flow
-from tests.simulation.margin.test_margin_breaker_rule import (
-    BreakerEnv,
-    graded,
-    never_stale_parameters,
-)
+from tests.simulation.margin.breaker_model import BreakerEnv, graded, never_stale_parameters
 from tests.support.models import clearing as clearing_model
 from tests.support.models.clearing import HOUSE, NETWORK, USD, A, B, ClearingEnv, fields, trader
 

@@ -11,23 +11,9 @@ from keeper.network.epoch.member import rules
 from keeper.snapshot import forgery
 from keeper.snapshot.committee.rotation import rotation_of
 from keeper.snapshot.forgery import Forgery, SealEffect
-from tests.simulation.margin.test_margin_breaker_rule import BreakerEnv
-from tests.support.models.clearing import (
-    A,
-    B,
-    ClearingEnv,
-    address,
-    trader,
-)
-from tests.support.models.logged_context import (
-    DAY,
-    EPOCH,
-    HOUR,
-    NOW,
-    context,
-    log,
-    padded,
-)
+from tests.simulation.margin.breaker_model import BreakerEnv
+from tests.support.models.clearing import A, B, ClearingEnv, address, trader
+from tests.support.models.logged_context import DAY, EPOCH, HOUR, NOW, context, log, padded
 from tests.support.models.orders import CURRENT, USER
 
 THIEF, VICTIM, TOKEN = trader(0), trader(1), address(A, "USDC")

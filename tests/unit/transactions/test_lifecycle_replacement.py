@@ -4,28 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.chain.port import Fees, Receipt
+from keeper.chain.port import Receipt
 from keeper.transactions import admission, lifecycle
 from keeper.transactions.fees import FeeOffer, FeeSchedule
-from keeper.transactions.ledger import Attempt, LedgerTask
 from keeper.transactions.observer import SenderObserver
-from keeper.transactions.request import (
-    SenderRole,
-    Status,
-    TaskOutcome,
-    TaskState,
-    TransactionRequest,
-)
-from tests.support.protocols.stub_lenders import CHAIN, GWEI, KEEPER, START_S, StubChain
-
-NONCE, SENT_AT, DEADLINE = 5, 100, START_S + 60
-REQUEST = TransactionRequest(b"task", CHAIN, SenderRole.URGENT, bytes(20), b"", DEADLINE, 10**17)
-FIRST = Attempt(b"first", b"raw", FeeOffer(GWEI, 3 * GWEI), 50_000, SENT_AT)
-TASK = LedgerTask(
-    REQUEST, TaskState.SENT, KEEPER, NONCE, (FIRST,), TaskOutcome(b"", Status.RECORDED)
-)
-FACTS = lifecycle.ChainObservation(
-    SENT_AT, START_S, 0, NONCE, 0, None, True, Fees(GWEI, GWEI), 12_000
+from tests.support.protocols.stub_lenders import GWEI, KEEPER, StubChain
+from tests.unit.transactions.pending_task import (
+    DEADLINE,
+    FACTS,
+    FIRST,
+    NONCE,
+    REQUEST,
+    SENT_AT,
+    TASK,
 )
 
 

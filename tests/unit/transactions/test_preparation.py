@@ -6,7 +6,7 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.transactions.preparation import Preparer
-from tests.unit.transactions.test_lifecycle_replacement import REQUEST
+from tests.unit.transactions.pending_task import REQUEST
 
 
 class Down:

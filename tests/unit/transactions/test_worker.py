@@ -20,7 +20,7 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signed_tasks import SignedTasks
 from keeper.transactions.worker import SenderWorker
 from tests.support.protocols.stub_lenders import KEEPER, StubChain
-from tests.unit.transactions.test_lifecycle_replacement import FACTS, FIRST, NONCE, SENT_AT, TASK
+from tests.unit.transactions.pending_task import FACTS, FIRST, NONCE, SENT_AT, TASK
 
 
 class LaggingChain(StubChain):

@@ -10,7 +10,7 @@ from keeper.chain.simulated import Reverted
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
-from tests.simulation.transactions.test_executor_senders import SIGNERS, rig
+from tests.simulation.transactions.executor_rig import SIGNERS, rig
 from tests.support.chains.chain_ports import ETH
 
 ADDRESS, ROLE = b"\x77" * 20, SenderRole.SETTLEMENT

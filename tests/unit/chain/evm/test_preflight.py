@@ -4,8 +4,8 @@ import pytest
 
 from keeper.chain.port import Call
 from keeper.chain.rpc import RpcError
-from tests.unit.chain.evm.test_fees import GWEI, Market
-from tests.unit.chain.test_malicious_responses import OURS
+from tests.unit.chain.evm.fee_market import GWEI, Market
+from tests.unit.chain.scripted_endpoint import OURS
 
 
 @pytest.mark.parametrize(("reverts", "ok"), [(1, True), (3, True), (9, False)])

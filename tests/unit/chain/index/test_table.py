@@ -26,8 +26,9 @@ from keeper.contracts.records.intents import CLOSED_TOPIC, OPEN_TOPIC
 from keeper.contracts.records.terminal_events import ENDED_TOPICS, HEADER_TOPICS
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
-from tests.properties import test_clearing_conservation
+from tests.properties import clearing_histories
 from tests.support.models.clearing import ClearingEnv, trader
+from tests.unit.chain.index.brief_start import start_briefly
 
 CONTRACT, FIRST_LEG = b"\xaa" * 20, bytes(32)
 CHAIN, VAULT = ChainId(7), b"\xaa" * 20
@@ -132,9 +133,9 @@ class FoldingEnv(ClearingEnv):
 def test_keepers_that_prune_make_the_same_decisions(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    plain = test_clearing_conservation.Run(seed, still=False)
-    monkeypatch.setattr(test_clearing_conservation, "ClearingEnv", FoldingEnv)
-    folding = test_clearing_conservation.Run(seed, still=False)
+    plain = clearing_histories.Run(seed, still=False)
+    monkeypatch.setattr(clearing_histories, "ClearingEnv", FoldingEnv)
+    folding = clearing_histories.Run(seed, still=False)
     for _ in range(100):
         plain.step()
         folding.step()
@@ -146,9 +147,9 @@ def test_keepers_that_prune_make_the_same_decisions(
 
 def test_a_view_is_not_derived_from_a_parent_older_than_the_pruned_records() -> None:
     env = FoldingEnv()
-    env.deposit(trader(1), test_clearing_conservation.A, 10)
+    env.deposit(trader(1), clearing_histories.A, 10)
     before = env.view()
-    env.chains[test_clearing_conservation.A].use("Vault", keccak(b"leaf"))
+    env.chains[clearing_histories.A].use("Vault", keccak(b"leaf"))
     env.view()
     env.view()
     number = env.number + 1
@@ -210,12 +211,6 @@ async def started(chain: Chain, store: IndexStore, cut: SeenHead | None = None) 
     return newest.table
 
 
-async def start_briefly(watcher: Watcher) -> None:
-    """Stop a watcher before its first request."""
-    with trio.move_on_after(0):
-        await watcher.run()
-
-
 async def test_a_restart_reads_only_new_blocks() -> None:
     store, chain = Store(":memory:"), Chain()
     chain.mine(2 * FOLD_INTERVAL_BLOCKS)
@@ -269,7 +264,7 @@ async def test_a_keeper_continues_from_a_stored_view_whose_root_it_cannot_reprod
     assert (await started(chain, IndexStore(database, SPEC), cut)).root == root
 
     env = FoldingEnv()
-    env.deposit(trader(1), test_clearing_conservation.A, 10)
+    env.deposit(trader(1), clearing_histories.A, 10)
     stored = env.view()
     blocks = tuple(replace(block, account_root=cut.account_root) for block in stored.header.cut)
     env.snapshot = replace(stored, header=replace(stored.header, cut=blocks))

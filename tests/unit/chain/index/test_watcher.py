@@ -32,7 +32,7 @@ from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
 from tests.support.blocks import in_background, raises_fault
 from tests.support.peers.fleet import committee_of, seed_of
-from tests.unit.chain.index.test_table import start_briefly
+from tests.unit.chain.index.brief_start import start_briefly
 
 CHAIN = ChainId(7)
 FEED = Feed(symbol("ETH-USD"), b"\xfe" * 20)

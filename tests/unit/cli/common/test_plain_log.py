@@ -1,11 +1,7 @@
 """The terminal of a joining keeper shows each win and loss with its profit or its cause."""
 
-from contextlib import suppress
-
-import structlog
 from structlog.testing import capture_logs
 
-from keeper.cli.common.plain_log import plain_renderer
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
 from keeper.network.live.income import liquidation_entry
@@ -17,16 +13,9 @@ from policies.records.auction import AuctionBid, AuctionRecord
 from policies.records.endings import AwardEnded, Ending
 from policies.records.income import IncomeKind, income_in
 from tests.support.models.orders import OrderEnv
+from tests.unit.cli.common.terminal_lines import lines
 
 ME, RIVAL, TASK, USD = b"m" * 20, b"r" * 20, b"\xab" * 32, 10**6
-
-
-def lines(events) -> list[str]:
-    render, shown = plain_renderer(lambda _, __, event: event["event"]), []
-    for event in events:
-        with suppress(structlog.DropEvent):
-            shown.append(render(None, "info", event | {"timestamp": "2026-01-01T12:00:00Z"}))
-    return [line.removeprefix("12:00:00 ") for line in shown]
 
 
 def test_a_win_has_its_price_and_a_loss_its_cause():

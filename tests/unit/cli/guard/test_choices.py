@@ -17,7 +17,7 @@ from keeper.guard.setup.signing.form import funds_id
 from keeper.guard.setup.signing.grant import resumed
 from keeper.guard.setup.text import order_title
 from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_plan import ARBITRUM, USD, held, token
+from tests.unit.guard.setup.sample_funds import ARBITRUM, USD, held, token
 
 NEAR, FAR = held("USDC", 2_000), held("USDC", 4_000, ARBITRUM)
 

@@ -13,7 +13,7 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.status import OrderAdvice
 from keeper.venues.loans.trigger import VOLATILE_RULE
 from tests.support.guard.memory_chains import AWAY, HOME, GuardEnv
-from tests.unit.guard.planner.test_plan import HERE, decide, loan
+from tests.unit.guard.planner.sample_loans import HERE, decide, loan
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from keeper.devnet.control import Control
 from keeper.devnet.nodes.litecoind import CHAIN
 from keeper.settings import config
 from keeper.settings.sections import LightClientConfig, Root, Version
-from tests.unit.cli.trade.test_bitcoin import SPEC
+from tests.unit.cli.trade.bitcoin_network import SPEC
 
 HUB_URL, PROXY = "http://127.0.0.1:1", "http://127.0.0.1:4"
 PEER = "/ip4/127.0.0.1/tcp/5/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"

@@ -17,18 +17,15 @@ from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.cli.common.trader import NetworkOptions
 from keeper.cli.trade import bitcoin as coins
 from keeper.common.errors import ConfigError
-from keeper.common.units import ChainId
 from keeper.contracts.records.committee import KEY_REVOKED
-from keeper.devnet.nodes.litecoind import CHAIN, LEDGER, ledger_spec
+from keeper.devnet.nodes.litecoind import CHAIN, LEDGER
 from keeper.flows.deposits import deposit_address
-from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.network import NetworkSpec
 from keeper.settings.rules import RULE_SET
 from keeper.trader.connection.session import Connection
 from tests.support.bitcoin.model import ACCOUNTS, COMMITTEE, KEYS, CoinEnv
 from tests.support.bitcoin.model import CHAIN as CHAIN_OF_ENV
-
-HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
-SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()), rule_set=RULE_SET)
+from tests.unit.cli.trade.bitcoin_network import HUB, SPEC
 
 
 def ask(amount: str, to: str) -> None:

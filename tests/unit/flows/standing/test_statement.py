@@ -24,10 +24,9 @@ from keeper.flows.standing.file import (
 )
 from keeper.flows.standing.margin_table import AccountOwner, candidates, json_parts, parse_table
 from keeper.flows.standing.statement import SolvencyStatement, typed_data
-from tests.support.models.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
+from tests.support.models.sealed_accounts import GROUP_KEY, VIEW, sheet, trader
+from tests.unit.flows.standing.sample_claim import CLAIM, SECRET
 
-SECRET = keccak(b"random bytes")
-CLAIM = SolvencyStatement(NETWORK, VIEW, 250_000, 130, "A Lender", keccak(SECRET))
 SHEET = sheet(60)
 
 

@@ -17,7 +17,7 @@ from keeper.venues.loans.aave_v3 import CACHE_S, RELOAD_RETRY_S, AaveMarket
 from keeper.venues.loans.market import read_outputs, read_position
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
-from tests.unit.venues.morpho_blue import test_markets as morpho
+from tests.unit.venues.morpho_blue import stub_market
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1), bytes(32))
@@ -126,10 +126,10 @@ async def test_a_reading_is_decoded_at_any_point_of_the_hourly_reload() -> None:
 
 @pytest.mark.parametrize("price", [None, 0])
 async def test_a_morpho_position_without_a_price_is_an_error_and_not_a_danger(price: Any) -> None:
-    chain: Any = morpho.Chain(price)
-    spec = MorphoSpec(morpho.BLUE, morpho.PRICES, morpho.COIN, b"", morpho.DEX)
+    chain: Any = stub_market.Chain(price)
+    spec = MorphoSpec(stub_market.BLUE, stub_market.PRICES, stub_market.COIN, b"", stub_market.DEX)
     with pytest.raises(ValueError, match="no price"):
-        await read_position(MorphoMarket(chain, spec, morpho.MARKET), morpho.WHO)
+        await read_position(MorphoMarket(chain, spec, stub_market.MARKET), stub_market.WHO)
 
 
 @pytest.mark.parametrize("delay_s", [0, 3_600])

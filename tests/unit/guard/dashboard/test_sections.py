@@ -17,7 +17,7 @@ from keeper.guard.status import as_reported
 from keeper.node.doctor.finding import Grade
 from keeper.node.monitoring.alert_tracker import AlertResolved
 from tests.support.guard.memory_chains import GuardEnv
-from tests.unit.guard.planner.test_plan import DEBT, FLOOR, SELL, loan
+from tests.unit.guard.planner.sample_loans import DEBT, FLOOR, SELL, loan
 
 
 @pytest.mark.parametrize(

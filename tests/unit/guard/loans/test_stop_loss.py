@@ -17,7 +17,7 @@ from keeper.guard.setup.records import save_stopped_loans
 from keeper.guard.store import GuardStore
 from keeper.venues.loans.position import Position
 from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_plan import ACCOUNT, BASE, OWNER, USD, token
+from tests.unit.guard.setup.sample_funds import ACCOUNT, BASE, OWNER, USD, token
 
 KEY, USDC, DAY = (ACCOUNT.key, b"stop"), token("USDC", 1).token, 86_400
 

@@ -8,7 +8,7 @@ from keeper.common.units import PPM, USD
 from keeper.guard.history import Usage
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.rescue import GuardSettings, RescueMethod
-from tests.unit.guard.planner.test_plan import (
+from tests.unit.guard.planner.sample_loans import (
     FAR,
     HERE,
     PENDING,

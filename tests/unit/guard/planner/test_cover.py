@@ -10,7 +10,7 @@ from keeper.guard.planner import PlannedAccount, Shortage, covered_fall, plan
 from keeper.guard.planner.cover import shocked_account
 from keeper.guard.rescue import GuardSettings
 from keeper.guard.sale_cover import default_slippage_ppm
-from tests.unit.guard.planner.test_plan import HERE, SELL, decide, loan, mixed_loan, token
+from tests.unit.guard.planner.sample_loans import HERE, SELL, decide, loan, mixed_loan, token
 
 
 def planned(held, owed, funds, limit, price=1.0, spent=0):

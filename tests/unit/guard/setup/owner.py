@@ -10,7 +10,7 @@ from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts
 from keeper.guard.setup.intent import Intent
 from keeper.venues.loans.position import Position
-from tests.unit.guard.setup.test_plan import (
+from tests.unit.guard.setup.sample_funds import (
     A_TOKEN,
     ACCOUNT,
     BASE,
@@ -75,3 +75,9 @@ class Owner:
         self.intent, self.now_s = plan.intent.with_loans(loans), self.now_s + 60
         assert not self.plan().differences
         return plan
+
+
+def signed(*funds, **options):
+    owner = Owner(*funds)
+    owner.sign(**options)
+    return owner

@@ -11,9 +11,17 @@ from keeper.guard.order_concerns import doubt_remedy
 from keeper.guard.port import FundingSource
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.setup.advice import AccountNeed, advise
-from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_difference import signed
-from tests.unit.guard.setup.test_plan import ARBITRUM, BASE, OWNER, POOL, USD, VAULT, held, in_vault
+from tests.unit.guard.setup.owner import Owner, signed
+from tests.unit.guard.setup.sample_funds import (
+    ARBITRUM,
+    BASE,
+    OWNER,
+    POOL,
+    USD,
+    VAULT,
+    held,
+    in_vault,
+)
 
 RICH = held("USDC", 200_000)
 

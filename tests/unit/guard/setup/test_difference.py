@@ -21,8 +21,8 @@ from keeper.guard.setup.intent import Intent, LoanIntent
 from keeper.guard.setup.signing.grant import resumed
 from keeper.guard.setup.signing.page import sale_warnings
 from keeper.guard.setup.text import order_title
-from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_plan import (
+from tests.unit.guard.setup.owner import Owner, signed
+from tests.unit.guard.setup.sample_funds import (
     ARBITRUM,
     BASE,
     KEEPER,
@@ -34,12 +34,6 @@ from tests.unit.guard.setup.test_plan import (
 )
 
 STOP = Decimal(1_650)
-
-
-def signed(*funds, **options):
-    owner = Owner(*funds)
-    owner.sign(**options)
-    return owner
 
 
 def titles(orders):

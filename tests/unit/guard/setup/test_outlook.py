@@ -7,7 +7,7 @@ import pytest
 from keeper.guard.setup.outlook import outlooks
 from keeper.guard.setup.signing.form import form_of
 from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_plan import (
+from tests.unit.guard.setup.sample_funds import (
     A_TOKEN,
     ACCOUNT,
     ARBITRUM,

@@ -11,7 +11,7 @@ from keeper.guard.setup.advice import AccountNeed
 from keeper.venues.loans.position import TokenPosition
 from tests.support.protocols.stub_lenders import DEX, StubChain, StubUniswap, Token
 from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_plan import held, token
+from tests.unit.guard.setup.sample_funds import held, token
 
 GUARD = SimpleNamespace(settings=None, session=SimpleNamespace(chains=dict))
 PRICE = "price((address,address,bytes32),address,address,address)"

@@ -26,8 +26,8 @@ from keeper.venues.loans.balances import ChainFunds
 from keeper.venues.loans.gas_reserve import GasNeed
 from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.guard.loan_sources import SourceEnv
-from tests.unit.bridges.test_quotes import BASE, ME, chain_of, service
-from tests.unit.guard.planner.test_plan import AUTOMATIC, FAR, HERE, RICH, SELL, loan
+from tests.unit.bridges.stub_routes import BASE, ME, chain_of, service
+from tests.unit.guard.planner.sample_loans import AUTOMATIC, FAR, HERE, RICH, SELL, loan
 
 ETHEREUM, CALM_GWEI = 1, 0.5
 MARKET = SimpleNamespace(repay=lambda *_: BridgeCall(ETHEREUM, ME, b"repay"))

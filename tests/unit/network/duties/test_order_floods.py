@@ -21,7 +21,7 @@ from keeper.node.monitoring.kinds import ALERT_KINDS
 from tests.support.blocks import in_background
 from tests.support.chains.due_calls import StubWatcher, run_member
 from tests.support.models.quotes import terms_of
-from tests.unit.network.duties.test_trigger_duty import (
+from tests.unit.network.duties.stub_venue import (
     ETH_USD,
     FEE,
     GWEI,

@@ -7,7 +7,7 @@ from keeper.common.storage.store import Store
 from keeper.contracts.records.committee import Epoch, committee_of
 from keeper.network.epoch.registry import CommitteeRegistry
 from p2p.types import Member
-from tests.properties.test_rotation_safety import SPEC, context, peer_of
+from tests.properties.bonded_context import SPEC, context, peer_of
 
 
 def test_a_committee_is_known_after_a_restart_though_a_member_names_another_peer_now() -> None:

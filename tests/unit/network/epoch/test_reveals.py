@@ -15,7 +15,7 @@ from p2p.consensus.application import Proposed, Valid
 from p2p.identity import peer_id_of
 from tests.support.models.snapshots import EchoRule, application, body, signed
 from tests.support.peers.simulated import SimulatedNetwork, SimulatedWire
-from tests.unit.snapshot.test_application import candidate_of, env
+from tests.unit.snapshot.sample_candidates import candidate_of, env
 
 BIDS = [b"bid %d" % number for number in range(4)]
 SEEDS = [bytes([number]) * 32 for number in range(4)]

@@ -9,7 +9,7 @@ from keeper.network.epoch.waits import SeatWaits
 from keeper.snapshot.committee.approvals import STATE_KEY
 from keeper.snapshot.committee.rotation import NAME, Rotation, next_members
 from p2p.types import Member
-from tests.properties.test_rotation_safety import SPEC, context, peer_of
+from tests.properties.bonded_context import SPEC, context, peer_of
 
 ME = b"\x63" * 20
 ACTIVE, LEAVING = 1, 2

@@ -17,7 +17,7 @@ from keeper.node.monitoring.conditions import alerts_of
 from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.storage_outage import StorageOutage
 from keeper.settings.sections import Notify
-from tests.unit.node.test_supervisor import Settings
+from tests.unit.node.supervisor_settings import Settings
 
 LOCKED = StoreBlockedError("database is locked", remedy="stop the program that writes to it")
 

@@ -8,7 +8,7 @@ from keeper.common.errors import ConfigError
 from keeper.node.policy_runtime.control import PolicyControl
 from keeper.settings import config
 from keeper.settings.promotion import name_policy
-from tests.unit.cli.test_home_and_mode import INIT, keeper
+from tests.unit.cli.home_commands import INIT, keeper
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from policies.api import USD, Act, MarketView, Wide
 from policies.records.format import RecordWriter, Viewed, decisions_bytes
 from policies.records.tasks import tasks_of
 from tests.support.policies.live_bid import ME, RIVAL, live_auction
-from tests.unit.cli.common.test_plain_log import lines
-from tests.unit.snapshot.competition.test_scaled_bids import liquidatable_env, small_task
+from tests.unit.cli.common.terminal_lines import lines
+from tests.unit.snapshot.competition.auction_steps import liquidatable_env, small_task
 
 
 def auction(asked, rival, bond=1_000, ether=1_820, fixed=False):

@@ -4,7 +4,7 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from tests.support.models.clearing import E8, ETH, HOUSE, UNIT, USD, A, B, trader
-from tests.unit.snapshot.clearing.test_small_amounts import run
+from tests.unit.snapshot.clearing.delivered_views import run
 
 ALICE, LENA = trader(1), trader(3)
 

@@ -8,7 +8,7 @@ from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.margin.breaker import TripRule
 from keeper.network.epoch.member import rules
 from keeper.settings.parameters import Parameters
-from tests.simulation.margin.test_margin_breaker_rule import BreakerEnv, never_stale_parameters
+from tests.simulation.margin.breaker_model import BreakerEnv, never_stale_parameters
 from tests.support.models.clearing import (
     BTC,
     E8,
@@ -23,22 +23,9 @@ from tests.support.models.clearing import (
     fields,
     trader,
 )
+from tests.unit.snapshot.clearing.delivered_views import run
 
 ALICE, BOB = trader(1), trader(2)
-
-
-def run(env, views, seconds=0):
-    """Decide views some seconds apart, deliver their decisions, and return them."""
-    decided = []
-    for _ in range(views):
-        env.elapse(seconds)
-        for decision in env.view().decisions:
-            if decision.kind == "BreakerChange":
-                env.tell(decision)
-            elif decision.kind in ("Transfer", "Release", "Credit"):
-                env.bring(decision)
-            decided.append(decision)
-    return decided
 
 
 def bankrupt(other_position=0):

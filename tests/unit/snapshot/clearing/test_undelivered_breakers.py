@@ -9,7 +9,7 @@ from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.committee import approvals
-from tests.simulation.margin.test_margin_breaker_rule import BreakerEnv, graded
+from tests.simulation.margin.breaker_model import BreakerEnv, graded
 from tests.support.models.clearing import ETH, NETWORK, UNIT, USD, A, B, fields, trader
 
 ALICE, BOB = trader(1), trader(2)

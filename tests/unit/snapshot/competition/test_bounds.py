@@ -11,11 +11,8 @@ from keeper.snapshot.derive import MAX_DECISIONS
 from keeper.snapshot.header import DECISIONS_CODEC
 from keeper.snapshot.settlement import attest, flow
 from p2p.wire import MAX_PAYLOAD
+from tests.unit.snapshot.competition.widest_decisions import CHAINS, NARROW, WIDEST, WORD
 
-Holds = tuple[tuple[bytes, int], ...]
-
-CHAINS = 16
-"""Bounds the committee changes, one per chain. No network has nearly this many chains."""
 MAX_BY_RULE = {
     "breakers": breakers.MAX_PER_VIEW,
     "transfer": transfer.MAX_PER_VIEW,
@@ -46,29 +43,6 @@ def test_credits_take_only_the_places_of_payments_that_are_decided_before_them()
     assert sum(MAX_BY_RULE[name] for name in payments) == credit.PAYMENTS_PER_VIEW
 
 
-WIDE, NARROW, WORD = 2**128 - 1, 2**64 - 1, bytes(32)
-HELD = ((WORD, 2**63),)
-WIDEST: dict[str, tuple[str, tuple[int | bytes | tuple[bytes, ...], ...], Holds]] = {
-    "breakers": ("BreakerChange", (WORD, 5, 5, NARROW, NARROW), ()),
-    "transfer": ("Transfer", (WORD, WORD, bytes(20), WIDE, NARROW, NARROW), HELD * 2),
-    "payout": ("Transfer", (WORD, WORD, bytes(20), WIDE, NARROW, NARROW), HELD * 2),
-    "release": ("Release", (WORD, bytes(20), WIDE, bytes(20), NARROW, NARROW), HELD),
-    "credit": ("Credit", (WORD, WIDE, NARROW, NARROW), HELD),
-    "award": (
-        "Award",
-        (
-            *(WORD, WORD, bytes(20), WORD, WIDE, WIDE, (bytes(20),) * 4),
-            *(NARROW, NARROW, NARROW, NARROW, WIDE),
-        ),
-        (),
-    ),
-    "flow": ("FlowOutcome", (WORD, 2), ()),
-    "intent": ("StandbyClaim", (WORD, bytes(20), WIDE, WIDE), ()),
-    "committee": ("CommitteeChange", (NARROW, 2**256 - 1, WORD, WORD, NARROW), ()),
-    "stay": ("Stay", (NARROW, bytes(20), WORD, 1, NARROW, 0), ()),
-    "stop": ("Stop", (WORD, WORD, bytes(20), WIDE, NARROW, NARROW), ()),
-}
-"""Each rule's largest decision in bytes."""
 KEYS = {"breakers": 49, "release": 60, "intent": 52}
 """Bytes of a decision's key, where they are more than a chain and 32 bytes."""
 

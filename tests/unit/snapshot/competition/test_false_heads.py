@@ -25,7 +25,7 @@ from keeper.snapshot.competition.false_heads import (
 from keeper.transactions.request import Status, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
-from tests.simulation.margin.test_margin_breaker_rule import graded
+from tests.simulation.margin.breaker_model import graded
 from tests.support.blocks import in_background
 from tests.support.models.clearing import BOND, NETWORK, A, B, ClearingEnv, Refused, fields
 

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.snapshot.competition import handover
 from tests.support.models.clearing import USD, A, B, ClearingEnv, fields
-from tests.unit.snapshot.competition.test_award import (
+from tests.unit.snapshot.competition.auction_steps import (
     ALICE,
     SUBJECT,
     K,

@@ -26,7 +26,7 @@ from p2p import wire
 from p2p.consensus.signing import EcdsaSigner
 from tests.support.models.clearing import BOND, USD, ClearingEnv, fields
 from tests.support.peers.fleet import committee_of, seed_of
-from tests.unit.snapshot.competition.test_award import SUBJECT, liquidatable_env, only
+from tests.unit.snapshot.competition.auction_steps import SUBJECT, liquidatable_env, only
 
 NETWORK, CONFIG, SALT = keccak(b"network"), keccak(b"config"), bytes(32)
 SIGNERS = tuple(EcdsaSigner(keccak(b"bidder %d" % i)) for i in range(MAX_BIDDERS + 8))

@@ -32,7 +32,7 @@ from tests.support.models.clearing import (
     fields,
     trader,
 )
-from tests.unit.snapshot.competition.test_award import (
+from tests.unit.snapshot.competition.auction_steps import (
     ALICE,
     K,
     auction,

@@ -9,7 +9,7 @@ from keeper.common.formulas.second_price import EligibleBid, scaled_bid, settle
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.award import auction_parameters
 from tests.support.models.clearing import E8, ETH, UNIT, USD, A, B, trader
-from tests.unit.snapshot.competition.test_award import SUBJECT, K, liquidatable_env
+from tests.unit.snapshot.competition.auction_steps import SUBJECT, K, liquidatable_env, small_task
 
 
 @pytest.mark.parametrize(
@@ -44,13 +44,6 @@ def award_after_move(env, percents, ether):
     (award,) = env.competition.awards
     assert not 0.5 < award.task.bonus / seen < 2
     return award
-
-
-def small_task():
-    env = liquidatable_env()
-    env.prices[ETH] = 1_860 * E8
-    env.view()
-    return env
 
 
 def test_the_best_bid_wins_a_task_that_has_shrunk():

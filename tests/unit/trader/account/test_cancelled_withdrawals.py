@@ -12,7 +12,7 @@ from keeper.trader.account.sealed import balance_key
 from keeper.trader.connection.reader import Head
 from tests.support.models.clearing import USD, A, B
 from tests.support.models.statements import cash, connection_to, position, statement_of
-from tests.unit.trader.account.test_figures import KEEPER, events
+from tests.unit.trader.account.recent_logs import KEEPER, events
 
 HELD, LEFT = ([cash(dollars), position(20)] for dollars in (40_000, 18_000))
 CANCEL, PAYMENT = ([(WITHDRAW_REQUESTED_TOPIC, 0, to, 1)] for to in (0, 1))

@@ -16,7 +16,7 @@ from keeper.trader.connection.session import Connection
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.transactions.signing.signer import Signer
-from tests.unit.transactions.sessions.test_session_sender import FaultyChain
+from tests.unit.transactions.sessions.faulty_chain import FaultyChain
 
 APPROVE, DEPOSIT = BatchCall(b"\x01" * 20, b"approve"), BatchCall(b"\x02" * 20, b"deposit")
 NO_FUNDS = RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds")

@@ -15,8 +15,6 @@ from keeper.venues import close_contract
 from keeper.venues.aave_v3 import calls, rules
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_reader import PoolReader
-from keeper.venues.aave_v3.reserves import read_reserves
-from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.lending import indexed
 from keeper.venues.lending.observed_liquidations import valued_liquidations
@@ -29,7 +27,6 @@ from tests.support.protocols.stub_lenders import (
     BOB,
     CAROL,
     CHAIN,
-    DATA,
     DEX,
     DOLLAR,
     KEEPER,
@@ -41,36 +38,15 @@ from tests.support.protocols.stub_lenders import (
     USDC_TOKEN,
     WAD,
     WETH_TOKEN,
-    StubAave,
-    StubChain,
-    StubUniswap,
     event,
     words,
 )
+from tests.unit.venues.aave_v3.stub_pool import USDC, WETH, aave, deployment, venue_of
 
-WETH, USDC = symbol("WETH"), symbol("USDC")
+__all__ = ["aave"]
+
 PATH = uniswap_v3.encode_path((WETH_TOKEN, USDC_TOKEN), (500,))
 JOB, EXIT = "(address,address,address,address,uint256)", "(address,bool,bytes)"
-
-
-@pytest.fixture
-def aave():
-    """Alice has 10 WETH at $2,000 and owes 16,500 USDC: a health factor of 0.969696."""
-    pool = StubAave(StubChain())
-    StubUniswap(pool.chain)
-    pool.borrow(ALICE, 10, 16_500)
-    return pool
-
-
-async def deployment(aave):
-    return await read_reserves(aave.chain, calls.AaveDeployment(CHAIN, POOL, DATA, ORACLE))
-
-
-async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None, sales=None, keeps=False):
-    aave.chain.on(close_contract.helper_address(), "version()", 2 if helper else None)
-    aave.chain.tokens[USDC_TOKEN].balances[KEEPER] = own_usdc * 10**6
-    sales = None if keeps else sales or Sales(DEX)
-    return AaveVenue(aave.chain, await deployment(aave), sales, KEEPER, WETH, BLUE, shares_ppm)
 
 
 async def viewed(aave, *users, **options):

@@ -7,7 +7,7 @@ import pytest
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Fees
 from keeper.venues.lending.indexed import MAINTENANCE_INTERVAL_S
-from tests.unit.venues.aave_v3.test_venue import aave, venue_of
+from tests.unit.venues.aave_v3.stub_pool import aave, venue_of
 
 __all__ = ["aave"]
 

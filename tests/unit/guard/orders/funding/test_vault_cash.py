@@ -14,7 +14,7 @@ from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, Watch
 from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
 from keeper.guard.orders.reads import standing_read
 from keeper.venues.loans.balances import ChainFunds
-from tests.unit.guard.setup.test_plan import KEEPER, USD, in_vault, planned, planner
+from tests.unit.guard.setup.sample_funds import KEEPER, USD, in_vault, planned, planner
 
 USDC, VAULT, ADAPTER, INNER = (bytes([byte]) * 20 for byte in range(1, 5))
 BLOCK, PARAMETERS = 7, bytes(range(160))

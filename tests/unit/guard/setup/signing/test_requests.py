@@ -21,7 +21,7 @@ from keeper.guard.store import MAX_ENDED, GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
 from keeper.venues.loans.balances import ChainFunds
 from tests.unit.guard.setup.owner import Owner
-from tests.unit.guard.setup.test_plan import (
+from tests.unit.guard.setup.sample_funds import (
     ACCOUNT,
     ARBITRUM,
     BASE,

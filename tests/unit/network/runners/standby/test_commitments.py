@@ -13,7 +13,7 @@ from keeper.contracts.standby import StandbyProgress, decode_fill
 from keeper.transactions.reservations import Reservation, TokenUse
 from tests.support.models.clearing import USD, B
 from tests.support.models.standby import BUDGET
-from tests.unit.network.runners.standby.test_service import CALM, CRASH, Rig, duty_bidder
+from tests.unit.network.runners.standby.standby_rig import CALM, CRASH, Rig, duty_bidder
 
 
 class Interleaving:

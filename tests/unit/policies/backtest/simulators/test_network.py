@@ -13,36 +13,16 @@ from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.snapshot.competition import award, bids
 from keeper.snapshot.competition.tasks import close_plan, standing_bids
-from policies.api import COLLATERAL, PERP, USD, LiquidationPolicy
+from policies.api import USD, LiquidationPolicy
 from policies.backtest import network_terms
 from policies.backtest.assumptions import UNLIMITED_BOND
 from policies.backtest.network_terms import TERMS, bond_value
 from policies.backtest.trial import Settings
-from policies.data.accounts import HoldingsFile
-from policies.data.convert import write_ticks
-from policies.data.holdings import AccountHolding
-from policies.data.initial_state import ETH, PRICE_UNIT, USDC
-from policies.records.format import RecordedMarket
 from tests.support.models.slow_finality import main_parameters
+from tests.unit.policies.backtest.simulators.price_record import STEP_MS, record_of
 
 LOW = "closer@bid_share_ppm=100000"
 HIGH = "closer@bid_share_ppm=990000"
-STEP_MS = 20_000
-
-
-def record_of(path, traders, prices, step_ms=STEP_MS):
-    """Each trader has $10,000 and 20 ETH, as in docs/explanation/margin.md."""
-    holdings = []
-    for number in range(traders):
-        account = number.to_bytes(32, "big")
-        holdings.append(AccountHolding(account, USDC, COLLATERAL, 10_000 * USD))
-        holdings.append(AccountHolding(account, ETH, PERP, 20 * 10**18))
-    ticks = (
-        RecordedMarket(at * step_ms, ((ETH, price * PRICE_UNIT), (USDC, PRICE_UNIT)))
-        for at, price in enumerate(prices)
-    )
-    write_ticks(ticks, path, HoldingsFile("traders", holdings), {"seed": 1})
-    return path
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from policies.backtest.trial import Settings, load_with_settings
 from tests.support.models.clearing import E8, ETH, HOUSE, UNIT, A, B, ClearingEnv, trader
 from tests.support.models.slow_finality import main_parameters
 from tests.support.policies.live_bid import ME, live_auction
-from tests.unit.policies.backtest.simulators.test_network import record_of
+from tests.unit.policies.backtest.simulators.price_record import record_of
 
 AMPLE = 10_000
 
