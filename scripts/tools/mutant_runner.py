@@ -111,9 +111,11 @@ def statements(path: str) -> dict[int, Statement]:
 
 
 def test_files(folders: Iterable[str]) -> list[str]:
-    """Return the fast test files that import one of the packages, directly or through support."""
+    """Return the fast test files that import one of the packages, directly or through a rig."""
     names = "|".join(re.escape(module_of(folder)) for folder in folders)
-    for path in sorted(Path("tests/support").rglob("*.py")):
+    beside_tests = (path for name in FAST for path in Path("tests", name).rglob("*.py"))
+    rigs = sorted(path for path in beside_tests if not path.name.startswith("test_"))
+    for path in (*sorted(Path("tests/support").rglob("*.py")), *rigs):
         if re.search(names, path.read_text()):
             names += rf"|{'.'.join(path.parent.parts)}(\.| import .*\b){path.stem}\b"
     paths = (path for name in FAST for path in Path("tests", name).rglob("test_*.py"))
