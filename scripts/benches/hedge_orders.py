@@ -23,7 +23,6 @@ from keeper.common.units import USD
 from keeper.guard.margin.closing import default_limit
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.hyperliquid import now
 from tests.support.figures import at_least, at_most, exit_by_goals, figure
@@ -74,7 +73,6 @@ async def closing(seed: int) -> tuple[float, bool, bool]:
 
 def main() -> None:
     """Print the figures."""
-    sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     parser = argparse.ArgumentParser(description="Run seeded lives of a hedger.")
     parser.add_argument("--lives", type=int, default=LIVES, help="their number")

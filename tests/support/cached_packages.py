@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.shared_data import ROOT
 
-CCXT, HYPERLIQUID_SDK = "ccxt==4.6.1", "hyperliquid-python-sdk==0.24.0"
+HYPERLIQUID_SDK = "hyperliquid-python-sdk==0.24.0"
 
 
 def installed(name: str, *arguments: str) -> Path:

@@ -7,14 +7,12 @@ import pytest
 
 from keeper.devnet.exchanges.ledger import API_KEY, CoinListing
 from keeper.venues.exchanges import open_exchange
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.guard.pairs import wire_to
 from tests.support.shared_data import shared_path
 
 
-async def test_liquidation_prices_agree_with_the_recorded_ones(autojump_clock, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+async def test_liquidation_prices_agree_with_the_recorded_ones(autojump_clock):
     recorded = json.loads(shared_path("cases/hedger/binance_positions.json").read_text())
     binance, positions = StandInBinance(), []
     for row in recorded:

@@ -16,7 +16,6 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve, serve_http
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.setup.context import GuardContext
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit
 
@@ -40,7 +39,6 @@ def guard(*venues):
 
 @pytest.fixture
 def desk(tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
     monkeypatch.setenv("KEEPER_HOME", str(home := tmp_path / "home"))
     monkeypatch.setenv("KEEPER_PASSWORD", "a long test password")
     answer("init", "--standalone", "--quick-keys", "--mode", "live")

@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 from decimal import Decimal
+from importlib.metadata import version
 
 import pytest
 
@@ -11,7 +12,7 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
 from keeper.settings.keys import address_of
 from keeper.venues.hyperliquid import signing
-from tests.support.cached_packages import CCXT, HYPERLIQUID_SDK, installed
+from tests.support.cached_packages import HYPERLIQUID_SDK, installed
 from tests.support.shared_data import ROOT
 
 KEY = b"\x05" * 32
@@ -28,7 +29,8 @@ def with_positions(**options):
 
 @pytest.mark.long
 def test_the_official_sdk_and_ccxt_trade_against_the_stand_in():
-    packages, exchange = installed("hyperliquid-clients", CCXT, HYPERLIQUID_SDK), with_positions()
+    packages = installed("hyperliquid-clients", f"ccxt=={version('ccxt')}", HYPERLIQUID_SDK)
+    exchange = with_positions()
     # -S hides this environment's packages, whose eth-account the SDK does not accept.
     command = [
         sys.executable,

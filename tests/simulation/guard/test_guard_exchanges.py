@@ -30,7 +30,6 @@ from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.transactions.request import Mode
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges import hyperliquid
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit
@@ -49,8 +48,7 @@ ISOLATED = {StandInBinance: "/ETHUSDT", StandInOkx: "/ETH-USDT-SWAP"}
 
 
 @pytest.fixture
-def env(tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+def env(tmp_path):
     made = PairEnv()
     made.home = tmp_path
     made.exchange.markets["HYPE"] = ledger.Listing(2, 10, Decimal(50))

@@ -15,7 +15,6 @@ from keeper.devnet.hyperliquid.ledger import Listing
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.venues.exchanges.trading import ExchangeTrading
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit
 from tests.support.exchanges.hyperliquid import now
@@ -26,8 +25,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def env(tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+def env(tmp_path):
     made = PairEnv()
     made.home, made.others = tmp_path, [StandInBinance(now)]
     yield made

@@ -12,7 +12,6 @@ from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.margin.groups import GRACE_S
 from keeper.venues.exchanges import open_exchange
 from keeper.venues.exchanges.base import ExchangeOrder
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit
 from tests.support.exchanges.hyperliquid import now
@@ -23,8 +22,7 @@ each_exchange = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.kin
 
 
 @pytest.fixture
-def env(tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+def env(tmp_path):
     made = PairEnv()
     made.home = tmp_path
     yield made

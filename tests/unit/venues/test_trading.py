@@ -13,7 +13,6 @@ from keeper.venues.exchanges.base import ExchangeOrder, coin_holding
 from keeper.venues.hyperliquid.trading import HyperliquidTrading
 from keeper.venues.margin_account import MarginHolding
 from keeper.venues.trading import ClosureRisk, FillCause, TransferOutcome
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit
 from tests.support.exchanges.hyperliquid import Wire, now
@@ -23,8 +22,7 @@ DEPTH = ("0.001", 10), ("0.004", 20)
 
 
 @pytest.fixture(params=(StandInBinance, StandInBybit, StandInOkx), ids=lambda kind: kind.kind)
-def stand_in(request, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+def stand_in(request):
     made = request.param(now)
     made.cash = Decimal(20_000)
     return made

@@ -26,7 +26,6 @@ from keeper.venues.public_api import PublicApi
 from keeper.venues.routes.zerox import ZeroExRoute, ZeroExSettings
 from keeper.web.connections import WRITE_IDLE_S
 from keeper.web.remote import Remote, Service
-from tests.support.cached_packages import CCXT, installed
 from tests.support.servers.transport import json_response, replace_transport
 
 ANSWER = b'{"jsonrpc":"2.0","id":1,"result":"0x1","retCode":0}'
@@ -95,8 +94,6 @@ CLIENTS = {
 @pytest.fixture
 def client(request, monkeypatch):
     monkeypatch.setenv("ZEROX_API_KEY", "key")
-    if request.param.startswith("exchange"):
-        monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
     return CLIENTS[request.param]
 
 

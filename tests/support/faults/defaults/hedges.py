@@ -5,7 +5,6 @@ mirror image of the crash.
 """
 
 import re
-import sys
 from contextlib import AsyncExitStack
 from decimal import Decimal
 
@@ -13,7 +12,6 @@ import trio
 
 from keeper.devnet.exchanges.ledger import KEY_FILE
 from keeper.devnet.hyperliquid.exchange import StandInExchange
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.faults import clock
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
@@ -108,7 +106,6 @@ class ExchangeHedger(Hedger):
         """Open none."""
 
     def open_legs(self) -> None:
-        sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
         long = self.long = StandInBinance(clock.now)
         long.open("ETH", ether := self.size // CALM_PRICE)
         rate = long.cross(long.maintenance) / self.size

@@ -2,7 +2,6 @@
 
 import io
 import json
-import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
@@ -22,7 +21,6 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.settings import config, keys
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.exchanges.bybit import StandInBybit
 from tests.support.faults import clock
@@ -91,7 +89,6 @@ def _move_profit(venue: str, loser: str) -> str:
 
 async def create_home(world: World, *accounts: StandInAccount) -> None:
     """Create a home that guards accounts at different exchanges."""
-    sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
     keeper = world.machine
     await keeper.init()
     (keeper.home / "key.toml").write_text(KEY_FILE)

@@ -15,7 +15,6 @@ from keeper.venues.exchanges import open_exchange
 from keeper.venues.hyperliquid import accounts as hyperliquid
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.margin_account import ZERO, MarginAccount
-from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.servers.transport import json_response
 
@@ -31,8 +30,7 @@ OWNER = "0x" + "11" * 20
     ],
 )
 @pytest.mark.slow
-async def test_an_empty_answer_about_funding_is_no_zero(monkeypatch, empty, rates, accrued, caveat):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+async def test_an_empty_answer_about_funding_is_no_zero(empty, rates, accrued, caveat):
     venue = StandInBinance()
     venue.cash = Decimal(10_000)
     for coin in ("ETH", "HYPE"):
