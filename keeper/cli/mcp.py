@@ -15,7 +15,7 @@ import typer
 from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.output import Home
 from keeper.cli.portfolio import home_sections
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, install_extra
 from keeper.common.storage.store import Store
 from keeper.guard.portfolio import read_portfolio
 from keeper.node.dashboard import liquidation_history
@@ -62,7 +62,7 @@ def server_of(settings: Config) -> MCPServer[Any]:
         from mcp.server import MCPServer
         from mcp.types import ToolAnnotations
     except ImportError as error:
-        remedy = 'pip install "mcp>=2.3"'
+        remedy = install_extra("mcp")
         raise ConfigError("this needs the package mcp, version 2", remedy=remedy) from error
     server: MCPServer[Any] = MCPServer("flowkeeper", instructions=ABOUT)
     read_only_tool = server.tool(

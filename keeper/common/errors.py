@@ -154,3 +154,11 @@ def as_config_error(*kinds: type[Exception], where: str = "", remedy: str = "") 
         yield
     except kinds as error:
         raise ConfigError(str(error), where=where, remedy=remedy) from error
+
+
+def install_extra(extra: str) -> str:
+    """Return the remedy for a missing optional package.
+
+    It names no command: Flowkeeper is not on PyPI, where that name could be a stranger's package.
+    """
+    return f"install the extra `{extra}`, as docs/how-to/install.md describes"

@@ -1,6 +1,6 @@
 """Run many backtests in parallel, on this machine's cores or on a Ray cluster.
 
-Locally there is one process per core. For a cluster, which needs `flowkeeper[cluster]`, Ray sends
+Locally there is one process per core. For a cluster, which needs the extra `cluster`, Ray sends
 the market data and the policy to its workers.
 
 A score depends only on the market data, policy and settings, so it is the same on any machine.
@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 import trio
 
-from keeper.common.errors import first_error
+from keeper.common.errors import first_error, install_extra
 from policies import api
 from policies.backtest.runner import OnResult, job_of, run_policy, run_sequence
 from policies.backtest.score import Score
@@ -128,7 +128,7 @@ def run_on_cluster(
     try:
         ray: Any = import_module("ray")
     except ImportError:
-        raise ValueError("a cluster needs Ray; install the extra `cluster`") from None
+        raise ValueError(f"a cluster needs Ray; {install_extra('cluster')}") from None
     started_here = not ray.is_initialized()
     if started_here:
         options = {} if address == "ray" else {"address": address}

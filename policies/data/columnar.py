@@ -1,4 +1,4 @@
-"""Read Parquet and Feather tables with pyarrow, which `flowkeeper[data]` installs.
+"""Read Parquet and Feather tables with pyarrow, which the extra `data` installs.
 
 Both formats compress so well that a small file can describe a huge table. The size of the table is
 therefore checked before any row is converted.
@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from keeper.common.errors import install_extra
 from policies.data.table import TextTable, cell_text, cells_of, check_size
 
 PARQUET, FEATHER, FEATHER_V1 = b"PAR1", b"ARROW1", b"FEA1"
@@ -45,9 +46,7 @@ def _arrow_errors(kind: str) -> Iterator[None]:
     try:
         import pyarrow
     except ImportError:
-        raise ValueError(
-            f"{kind} needs pyarrow: install flowkeeper with its extra `data`"
-        ) from None
+        raise ValueError(f"{kind} needs pyarrow; {install_extra('data')}") from None
     try:
         yield
     except MemoryError:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from keeper.common.errors import install_extra
 from keeper.common.text import printable
 from policies.backtest.score import AwardResult, ReportedDecision, Score
 
@@ -116,5 +117,5 @@ def _parquet() -> Any:
         import pyarrow
         import pyarrow.parquet
     except ImportError:
-        raise ValueError("parquet needs pyarrow; install the extra `data`") from None
+        raise ValueError(f"parquet needs pyarrow; {install_extra('data')}") from None
     return pyarrow

@@ -145,6 +145,11 @@ def test_plumbing_has_one_helper_each() -> None:
     assert modules_with(r"cp1252|UnicodeDammit") == {"policies.data.table_reader"}
 
 
+def test_no_message_names_flowkeeper_as_a_package_of_pypi() -> None:
+    by_name = re.compile(r"flowkeeper\[|install \W?flowkeeper\b")
+    assert not {module for module, text in _sources().items() if by_name.search(text)}
+
+
 def test_only_the_settings_write_keeper_toml() -> None:
     writers = {module for module, text in _sources().items() if "write_settings(" in text}
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}

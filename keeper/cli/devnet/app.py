@@ -7,6 +7,7 @@ commands find the running devnet.
 """
 
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
@@ -24,7 +25,7 @@ from keeper.cli.devnet.lifetime import CACHE, devnet_folder
 from keeper.cli.devnet.running import FIXED_OPTIONS
 from keeper.cli.devnet.scenarios import MANY_TRADERS, SCENARIOS, DevnetScenario
 from keeper.cli.devnet.session import DevnetSession, UpOptions
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, install_extra
 from keeper.common.units import ChainId
 from keeper.devnet import control, previous_release, saved
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, load_profiles
@@ -177,6 +178,10 @@ def up(
         "a saved devnet": setup,
     }
     require_anvil(client, needs_anvil)
+    if chosen.needs_ccxt and find_spec("ccxt") is None:
+        raise ConfigError(
+            f"the scenario {scenario} needs the package ccxt", remedy=install_extra("exchanges")
+        )
     if directory is not None and setup is not None:
         raise typer.Exit(_continue(context, chosen, directory, setup, prices, report, as_json))
 

@@ -67,6 +67,7 @@ class DevnetScenario:
         traders: the numbers of traders with which it can play.
         tick_s: its tick without --tick, if that is not the devnet's.
         needs_anvil: it saves its chains, or sets code and balances on them.
+        needs_ccxt: its keeper trades at an exchange, which needs the extra `exchanges`.
         needs_prices: it replays a real day.
         read_prices: returns the prices of --prices through which it goes.
         resume: returns the game with which its stopped devnet plays on.
@@ -83,6 +84,7 @@ class DevnetScenario:
     traders: range = range(1, MAX_TRADERS + 1)
     tick_s: float | None = None
     needs_anvil: bool = False
+    needs_ccxt: bool = False
     needs_prices: bool = False
     read_prices: Callable[[Path], tuple[int, ...]] = fall_or_rise
     resume: Callable[[DevnetSession, saved.Setup, Path | None], arena.Arena] | None = None
@@ -266,6 +268,7 @@ SCENARIOS = {
         report_text.BASIS,
         takes=("--shock",),
         needs_anvil=True,
+        needs_ccxt=True,
     ),
     "trader": DevnetScenario(
         "longs at full leverage go through the worst minutes of --prices, and some answer their"

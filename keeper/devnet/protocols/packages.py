@@ -22,7 +22,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.errors import ConfigError, UnreachableError, install_extra
 from keeper.common.storage.locks import lock_file
 from keeper.devnet.protocols.npm_registry import fetch_archive
 
@@ -79,7 +79,7 @@ def node() -> str:
         return str(Path(wheel.origin).parent / "bin" / "node")
     raise UnreachableError(
         "Node.js is needed once to compile Aave's contracts",
-        remedy="install it (sudo apt-get install nodejs), or Flowkeeper's extra `devnet`",
+        remedy=f"install it (sudo apt-get install nodejs), or {install_extra('devnet')}",
     )
 
 

@@ -23,7 +23,7 @@ import structlog
 import trio
 
 from keeper.common.condition import Condition, Remedy, check
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, install_extra
 from keeper.common.formatting import sentence
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Backoff
@@ -309,7 +309,7 @@ def receivers_of(urls: Sequence[str]) -> apprise.Apprise:
         import apprise
     except ImportError as error:
         raise ConfigError(
-            "notifications need the package apprise", remedy="pip install apprise"
+            "notifications need the package apprise", remedy=install_extra("notify")
         ) from error
     logger = logging.getLogger("apprise")
     logger.setLevel(logging.WARNING)

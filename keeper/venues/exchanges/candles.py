@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError, LocalError, install_extra
 from keeper.common.text import printable
 from keeper.web.pause import retry_after_s
 
@@ -33,7 +33,7 @@ class CandleSource:
         try:
             self._ccxt = importlib.import_module("ccxt")
         except ImportError as error:
-            remedy = 'pip install "flowkeeper[exchanges]"'
+            remedy = install_extra("exchanges")
             raise ConfigError("a download needs the package ccxt", remedy=remedy) from error
         if exchange not in self._ccxt.exchanges:
             raise ValueError(f"ccxt knows no exchange {exchange!r}; try binance, bybit or okx")

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from keeper.common.errors import ConfigError, Failure, RemoteFault
+from keeper.common.errors import ConfigError, Failure, RemoteFault, install_extra
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff
 from keeper.common.text import printable
@@ -104,7 +104,7 @@ class ExchangeClient:
         try:
             ccxt = importlib.import_module("ccxt")
         except ImportError as error:
-            remedy = 'pip install "flowkeeper[exchanges]"'
+            remedy = install_extra("exchanges")
             raise ConfigError(f"{venue} needs the package ccxt", remedy=remedy) from error
         self.venue, self.clock, self._api, self._url = venue, clock, api, url
         self._transport, self._key = transport, key["api_key"]

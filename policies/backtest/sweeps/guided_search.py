@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from typing import Any
 
+from keeper.common.errors import install_extra
 from policies.backtest.sweeps.setting_ranges import SettingRange
 
 Config = dict[str, Any]
@@ -29,7 +30,7 @@ class GuidedSearch:
         try:
             optuna: Any = import_module("optuna")
         except ImportError:
-            raise ValueError("a guided search needs Optuna; install the extra `tuning`") from None
+            raise ValueError(f"a guided search needs Optuna; {install_extra('tuning')}") from None
         optuna.logging.set_verbosity(optuna.logging.WARNING)
         sampler = optuna.samplers.TPESampler(seed=seed % 2**32)
         self._study = optuna.create_study(direction="maximize", sampler=sampler)

@@ -11,7 +11,6 @@ from typer.testing import CliRunner
 
 from keeper.cli.policy.app import app
 from policies.data.series import read
-from tests.support.cached_packages import CCXT, installed
 from tests.support.servers.loopback_server import LoopbackServer, QuietHandler
 
 START_S = 1_722_816_000
@@ -81,8 +80,7 @@ class Exchange(QuietHandler):
 
 
 @pytest.fixture
-def exchange(tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+def exchange(tmp_path):
     with LoopbackServer(Exchange) as server:
         server.times, server.pauses_s, server.paused_until, server.has_banned = [], [], 0, False
         server.file = tmp_path / "prices.csv"
@@ -141,4 +139,6 @@ def test_a_long_pause_ends_the_download_without_another_request(exchange):
 
 def test_without_the_extra_the_error_names_it(exchange, monkeypatch):
     monkeypatch.setitem(sys.modules, "ccxt", None)
-    assert "needs the package ccxt" in download(exchange)
+    refusal = download(exchange)
+    assert "needs the package ccxt" in refusal
+    assert "the extra `exchanges`, as docs/how-to/install.md" in refusal

@@ -13,10 +13,7 @@ between its legs. The keeper is the process that an operator runs, and the opera
 it up. Every figure of the report is read from the chains and from the stand-in.
 """
 
-import importlib.util
 import json
-import os
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -59,7 +56,7 @@ GUARDED, TWIN = 6, 7
 """The two traders' indices among the chain's test accounts."""
 SIZE, DEBT, MARGIN, RESERVE = 10, 14_000, 3_000, 1_000
 """Ether in each leg; and dollars of the loan, of the short's margin, and of the reserve."""
-OKX_MARGIN, CCXT = 1_500, "ccxt==4.6.1"
+OKX_MARGIN = 1_500
 PRICES = (2_085, 2_150, 1_800, 1_570, 1_450, 1_350)
 BAND = 200
 """The open delta that the pair tolerates: |long − short| · price, in dollars."""
@@ -197,20 +194,6 @@ async def _guard_pair(stage: BasisStage, home: Path) -> None:
     await stage.lending.sign_order(home, GUARDED, "--venue", "aave0", "--hedge")
 
 
-async def _provide_ccxt(stack: AsyncExitStack, cache: Path) -> None:
-    """Unless the extra `exchanges` is installed, give child processes a ccxt from the cache."""
-    if importlib.util.find_spec("ccxt") is not None:
-        return
-    folder, before = cache / "devnet-ccxt", os.environ.get("PYTHONPATH", "")
-    if not (folder / "ccxt").exists():
-        pip = sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile"
-        done = await trio.run_process([*pip, f"--target={folder}", CCXT], check=False)
-        if done.returncode:
-            raise LocalError("ccxt is missing", remedy='pip install "flowkeeper[exchanges]"')
-    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (before, str(folder))))
-    stack.callback(os.environ.update, PYTHONPATH=before)
-
-
 async def _guard_coins(stack: AsyncExitStack, stage: BasisStage, home: Path) -> None:
     """Open and declare the pair of spot ether and a short on OKX."""
     owner = stage.address(GUARDED)
@@ -320,6 +303,5 @@ async def run(folder: Path, cache: Path, announce: Callable[[str], None]) -> dic
         stage, keeper = await start_venues(stack, folder, cache)
         announce("putting both legs under guard, and declaring them a pair")
         await _guard_pair(stage, keeper.home)
-        await _provide_ccxt(stack, cache)
         await _guard_coins(stack, stage, keeper.home)
         return await play(stage, keeper, announce)

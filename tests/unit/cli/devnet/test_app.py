@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import sys
 import tempfile
 
 import pytest
@@ -109,6 +110,15 @@ def test_a_failure_in_a_keepers_log_fails_the_scenario(monkeypatch, tmp_path):
         "keeper-1: the component relayer failed",
         "keeper-1: value is not conserved in view 7: 1 USDC",
     ]
+
+
+def test_the_basis_scenario_starts_nothing_without_ccxt(monkeypatch, tmp_path):
+    monkeypatch.setitem(sys.modules, "ccxt", None)
+    monkeypatch.delattr(basis_trade, "start_venues")
+    refusal = str(up("--scenario=basis", f"--dir={tmp_path / 'net'}").exception)
+    assert "needs the package ccxt" in refusal
+    assert "the extra `exchanges`, as docs/how-to/install.md" in refusal
+    assert not (tmp_path / "net").exists()
 
 
 def test_a_kept_guard_devnet_prints_its_report_before_it_waits(monkeypatch, tmp_path):
