@@ -43,7 +43,6 @@ HomeOption = Annotated[
     Path | None,
     typer.Option(
         "--home",
-        "--limits",
         help="Take the policies, settings, limits and bridges of this home or keeper.toml.",
     ),
 ]

@@ -52,10 +52,7 @@ def sweep(
         typer.Option(help="A price file or named day with the crashes to tune on; repeatable."),
     ] = None,
     test_worlds: Annotated[
-        int,
-        typer.Option(
-            "--test-worlds", "--noise-draws", min=0, help="Other worlds for the verdict; 0: none."
-        ),
+        int, typer.Option(min=0, help="Other worlds for the verdict; 0: none.")
     ] = search.TEST_WORLDS,
     guided: Annotated[
         int, typer.Option(min=0, help="Let Optuna choose this many trials; needs the extra tuning.")

@@ -5,10 +5,9 @@ add              check a deployment's contracts, estimate the scan, and write it
 report           compare real liquidations with this keeper's decisions
 import, export   the list of borrowers
 new              create a package that adds a kind of venue
-deploy-helper    create the helper ahead of time
 
 In KIND@PLACE, the kind is a protocol and the place is one of its deployments. The scan is the first
-search of the chain's logs for borrowers. The helper is the contract `Close`.
+search of the chain's logs for borrowers.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,7 +30,6 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.venue.borrowers import export_borrowers, import_borrowers, on_chain
-from keeper.cli.venue.deploy_helper import deploy_helper
 from keeper.cli.venue.report import report
 from keeper.cli.venue.speed import Forecast, measure_forecast
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError, as_config_error
@@ -307,7 +305,6 @@ def _scan_text(scan: ScanEstimate | None) -> str:
 app.command()(report)
 app.command(name="import")(import_borrowers)
 app.command(name="export")(export_borrowers)
-app.command(name="deploy-helper")(deploy_helper)
 
 
 @app.command()

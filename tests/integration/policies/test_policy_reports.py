@@ -48,7 +48,7 @@ def test_a_sweep_names_a_tie_and_says_that_it_has_no_verdict() -> None:
 )
 def test_a_sweep_ends_with_the_command_that_repeats_its_best_row(options, rivals) -> None:
     sweep = shlex.split(
-        "policy sweep --scenario sample --accounts 80 --from 2000-01-01T11:58 --noise-draws 0"
+        "policy sweep --scenario sample --accounts 80 --from 2000-01-01T11:58 --test-worlds 0"
         f" --policy closer@min_profit=1 --set bid_share_ppm=400000,990000 {options} --json"
     )
     found = json.loads(keeper(*sweep))

@@ -191,9 +191,6 @@ TESTED = {
     "unit/cli/audit/test_consensus_commands.py::test_a_missing_or_invalid_pair_is_not_submitted": (
         "audit evidence submit",
     ),
-    "integration/liquidator/test_deploy_helper.py::test_the_helper_is_created_once": (
-        "venue deploy-helper",
-    ),
 }
 """The commands that a test below `tests/` runs with their default terms.
 
