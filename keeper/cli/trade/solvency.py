@@ -226,7 +226,7 @@ def verify(
     if fault is None and network is not None:
         date, fault = _check_date(proof, network, max_age_s)
     if fault is None and not challenge:
-        fault = _copy_fault(claim, is_dated=network is not None, has_reader=reader is not None)
+        fault = _copy_fault(is_dated=network is not None, has_reader=reader is not None)
     options = {"reader": reader, "holder": holder, "challenge": challenge, "max-age": max_age}
     value = {
         "valid": fault is None,
@@ -257,12 +257,15 @@ def verify(
         print_out(DISCLAIMER)
 
 
-def _copy_fault(claim: SolvencyStatement, *, is_dated: bool, has_reader: bool) -> str | None:
+def _copy_fault(*, is_dated: bool, has_reader: bool) -> str | None:
     """Return why a statement may be a copy, for a reader who has named no challenge."""
-    if is_dated and not has_reader:
+    if not is_dated:
+        return (
+            "it may be an old statement; give the --challenge that you chose,"
+            " or --network and --reader"
+        )
+    if not has_reader:
         return "it may be a copy of another reader's statement; give --challenge or --reader"
-    if claim.challenge and not is_dated:
-        return "it may be an old statement; give the --challenge that you chose"
     return None
 
 

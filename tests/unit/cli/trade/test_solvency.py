@@ -35,6 +35,15 @@ class HTTP:
     host, port = "127.0.0.1", 1
 
 
+@pytest.fixture
+def dated(monkeypatch: pytest.MonkeyPatch) -> tuple[str, ...]:
+    """The options that verify a statement without a challenge, two hours after its view."""
+    clock = SimpleNamespace(id=NETWORK, genesis_time_ms=1_800_000_000_000, tick_ms=1_000)
+    monkeypatch.setattr(standing.descriptor, "load", lambda path: clock)
+    monkeypatch.setattr("time.time", lambda: 1_800_000_000 + VIEW + 7_200)
+    return "--group-key", KEY, "--network", "n.json", *READER
+
+
 run = partial(commands.invoke, app=standing.app)
 
 
@@ -44,7 +53,7 @@ def ask(folder: Path, *more: object) -> Any:
 
 
 @pytest.mark.usefixtures("node")
-def test_a_statement_is_requested_proven_verified_and_opened(tmp_path: Path) -> None:
+def test_a_statement_is_requested_proven_verified_and_opened(tmp_path: Path, dated) -> None:
     folder, out, signed = tmp_path / "s", tmp_path / "file.json", tmp_path / "signature"
     request = ask(folder)
     assert json.loads(request.stdout)["stand so well"] == 20
@@ -54,7 +63,7 @@ def test_a_statement_is_requested_proven_verified_and_opened(tmp_path: Path) -> 
     signed.write_text("0x" + result.signature.hex().removeprefix("0x") + "\r\n")
     proved = run("prove", folder, "--out", out, "--signature", signed, "--json")
     assert json.loads(proved.stdout)["one of"] == 20, proved.output
-    checked = run("verify", out, "--group-key", KEY, "--json")
+    checked = run("verify", out, *dated, "--json")
     assert (checked.exit_code, json.loads(checked.stdout)["valid"]) == (0, True)
     opened = json.loads(run("open", out, "--signature", signed, "--json").stdout)
     account = next(a for a, o in sheet(60).owners.items() if o.key == trader(7).public_key.format())
@@ -124,12 +133,19 @@ def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> No
 
 
 @pytest.mark.usefixtures("node")
-def test_a_statement_without_holder_verifies_with_warnings(tmp_path: Path) -> None:
+def test_a_statement_without_holder_verifies_with_warnings(tmp_path: Path, dated) -> None:
     file = proven(tmp_path)
-    result = json.loads(run("verify", file, "--group-key", KEY, "--json").stdout)
-    assert (result["valid"], result["lacks"]) == (True, ["holder", "challenge", "date"])
-    assert "names no holder" in run("verify", file, "--group-key", KEY).stderr
-    assert run("verify", file, "--group-key", KEY, "--holder", "A Fund").exit_code == 1
+    result = json.loads(run("verify", file, *dated, "--json").stdout)
+    assert (result["valid"], result["lacks"]) == (True, ["holder", "challenge"])
+    assert "names no holder" in run("verify", file, *dated).stderr
+    assert run("verify", file, *dated, "--holder", "A Fund").exit_code == 1
+
+
+@pytest.mark.usefixtures("node")
+def test_an_undated_statement_without_a_challenge_is_refused(tmp_path: Path) -> None:
+    refused = run("verify", proven(tmp_path), "--group-key", KEY, *READER)
+    assert refused.exit_code == 1
+    assert "may be an old statement" in refused.stderr
 
 
 @pytest.mark.usefixtures("node")
@@ -196,14 +212,12 @@ def test_without_a_group_key_the_hub_provides_it(
 
 @pytest.mark.usefixtures("node")
 def test_the_reader_sees_what_was_not_checked(tmp_path) -> None:
-    arguments = ("verify", proven(tmp_path), "--group-key", KEY, "--reader", "A Lender")
-    assert json.loads(run(*arguments, "--json").stdout)["not checked"] == [
-        "holder",
-        "challenge",
-        "max-age",
-    ]
+    file = proven(tmp_path, "--holder", "A Fund", "--challenge", "one")
+    arguments = ("verify", file, "--group-key", KEY, "--challenge", "one")
+    result = json.loads(run(*arguments, "--json").stdout)
+    assert (result["not checked"], result["lacks"]) == (["reader", "holder", "max-age"], ["date"])
     shown = run(*arguments)
-    assert "without --holder, --challenge, --max-age" in shown.stderr
+    assert "without --reader, --holder, --max-age" in shown.stderr
     assert "locks no funds" in shown.stdout
     assert "None" not in shown.stdout
 
