@@ -218,8 +218,7 @@ def ceremony_plan(
     def labelled(label: int) -> CeremonyPlan:
         return CeremonyPlan(spec.id, epoch, spec.with_rule_set(label).digest(), cards)
 
-    # A network from before that label keeps its own, as its earlier releases did by default.
-    new = labelled(spec.rule_set if epoch == FIRST_EPOCH else min(spec.rule_set, CONFIG_LABEL))
+    new = labelled(spec.rule_set if epoch == FIRST_EPOCH else CONFIG_LABEL)
     record = files.read_record()
     if record is None:
         return new
