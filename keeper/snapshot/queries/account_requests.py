@@ -62,9 +62,13 @@ def withdrawal_requests(
             )
             if (spec.id, spec.vault, request.nonce) in released:
                 yield row
+            elif until := blocked_until(budget.context, account):
+                yield with_fields(
+                    row, state=RequestState.WAITING, reason=Refusal.BLOCKED, blocked_until=until
+                )
             else:
                 yield _waiting(
-                    with_fields(row, blocked_until=blocked_until(budget.context, account)),
+                    row,
                     lambda part, at=request: release_refusal(budget, replace(at, amount=part)),
                     search=search,
                 )

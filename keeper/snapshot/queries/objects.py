@@ -113,7 +113,7 @@ class AccountRequest(ApiObject):
     number: int  # its nonce, or its place in the contract House
     amount: int  # millionths of a dollar, or of the shares that leave, or the token's smallest unit
     state: RequestState  # `accepted` is being carried out; `unknown` has an outcome not remembered
-    reason: Refusal | None = None  # why it waits or was refused; only the client sets the last two
+    reason: Refusal | None = None  # why it waits or was refused; only the client sets `unknown`
     servable: int | None = None  # what keepers would serve instead, unless this one is busy
     time: int = 0  # of a request to a pool, in Unix seconds
     token: str = ""  # the symbol of a withdrawal's token

@@ -42,10 +42,7 @@ class RequestState(StrEnum):
 
 
 class Refusal(StrEnum):
-    """Why a request waits, or why it was refused.
-
-    Keepers send neither of the last two codes, because the client of 0.7.0 rejects them.
-    """
+    """Why a request waits, or why it was refused. `UNKNOWN` stands for a later release's code."""
 
     NOT_FINAL = "not_final"
     NOT_DOLLARS = "not_dollars"

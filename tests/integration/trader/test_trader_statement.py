@@ -303,7 +303,10 @@ def test_a_keeper_gives_debts_covers_and_places(client, keeper, trader, folder):
 
 @pytest.mark.parametrize(
     ("keys", "reason"),
-    [({"reason": "of_a_later_release"}, Refusal.UNKNOWN), ({"blocked_until": 9}, Refusal.BLOCKED)],
+    [
+        ({"reason": "of_a_later_release"}, Refusal.UNKNOWN),
+        ({"reason": "blocked", "blocked_until": 9}, Refusal.BLOCKED),
+    ],
 )
 def test_a_blocked_withdrawal_and_an_unknown_code_have_a_reason(client, trader, keys, reason):
     vault = "0x" + client.connection.chain(HUB).vault.hex()

@@ -78,7 +78,7 @@ class Traders:
         shown = json.loads(await self._net.as_owner(SAVER, f"account show --json {keepers}"))
         for request in shown["requests"]:
             if request["kind"] == "withdraw" and request["reason"] != "not_final":
-                return str(request["reason"] or request.get("blocked_until") or "")
+                return str(request["reason"] or "")
         return ""
 
     async def _size(self, owner: int) -> int:

@@ -11,7 +11,6 @@ from typing import Literal
 
 import msgspec
 import trio
-from msgspec.structs import replace as with_fields
 
 from keeper.chain.evm import codec
 from keeper.common.errors import FlowkeeperError
@@ -36,7 +35,6 @@ from keeper.snapshot.queries.objects import (
     LockedLeg,
     QueuePlace,
 )
-from keeper.snapshot.queries.outcomes import Refusal
 from keeper.trader.account.newest import Newest, parameters
 from keeper.trader.account.sealed import (
     BalanceKey,
@@ -273,7 +271,7 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         },
         unreliable={key: row.unreliable for key, row in rows.items() if row.unreliable > 0},
         omitted={chain.id: blocks[chain.id].omitted_uusd for chain in connection.venues},
-        requests=tuple(_with_code(row) for row in answer.requests if row.chain in blocks),
+        requests=tuple(row for row in answer.requests if row.chain in blocks),
         loans=answer.loans,
         coin_payments=answer.coin_payments,
         charges=checked_charges(connection.spec, answer.charges),
@@ -281,11 +279,6 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         funding={(row.chain, symbol(row.market)): row.index for row in answer.funding},
         trigger_chains=answer.watches_triggers,
     )
-
-
-def _with_code(request: AccountRequest) -> AccountRequest:
-    """Give a blocked withdrawal its code. Keepers omit it, because 0.7.0's client rejects it."""
-    return with_fields(request, reason=Refusal.BLOCKED) if request.blocked_until else request
 
 
 def _check_block(connection: Connection, block: CutChain) -> None:

@@ -32,6 +32,7 @@ def test_a_block_after_a_lost_credit_is_named_with_its_end():
     routes.sealed = snapshot
     account = routes.full_account(ALICE)
     (request,) = account["requests"]
+    assert (request["state"], request["reason"]) == ("waiting", "blocked")
     assert request["blocked_until"] == account["time"] + BLOCK_RELEASES_S
     (work,) = waiting_withdrawals(CURRENT, snapshot)
     assert [work.cause] == account["warnings"] == [blocked_text(request["blocked_until"])]
