@@ -92,6 +92,7 @@ class _Bonds:
             )
         self.contract = contract
         self.keys = keys.load(self.settings.keys, self.settings.password())
+        self.settlement = role_address(self.keys.operator, SenderRole.SETTLEMENT)
 
     async def send(self, secret: bytes, function: str, *args: object, value: int = 0) -> str:
         """Send one transaction and return its hash."""
@@ -255,39 +256,31 @@ async def join_bond(home: Path, admin: str, amount: str) -> str:
     return sent
 
 
-async def _balances(bonds: _Bonds, chain: ChainId, accounts: list[bytes]) -> list[int]:
-    async def read(client: EvmChain) -> list[int]:
-        requests = [[to_checksum_address(account), "latest"] for account in accounts]
-        return [
-            int(await client.endpoints.call("eth_getBalance", params), 16) for params in requests
-        ]
+async def _balance(bonds: _Bonds, chain: ChainId, account: bytes) -> int:
+    async def read(client: EvmChain) -> int:
+        params = [to_checksum_address(account), "latest"]
+        return int(await client.endpoints.call("eth_getBalance", params), 16)
 
     return await session_of(bonds.settings).read(chain, read)
 
 
-async def _top_ups(bonds: _Bonds, chain: ChainId, target_wei: int) -> list[BatchCall]:
-    """Return the transfers to the other sending accounts that hold less than half the target."""
-    # Each role sends from its own account. URGENT is the operator's account, which pays here.
-    roles = [role for role in SenderRole if role is not SenderRole.URGENT]
-    accounts = [role_address(bonds.keys.operator, role) for role in roles]
-    return [
-        BatchCall(account, value=target_wei - balance)
-        for account, balance in zip(accounts, await _balances(bonds, chain, accounts), strict=True)
-        if 2 * balance < target_wei
-    ]
+async def _top_up_wei(bonds: _Bonds, chain: ChainId, target_wei: int) -> int:
+    """Return what the settlement account lacks of the target, or 0 if it holds half of that."""
+    balance = await _balance(bonds, chain, bonds.settlement)
+    return target_wei - balance if 2 * balance < target_wei else 0
 
 
 async def check_funds(home: Path, bond: str, gas: str) -> None:
-    """Check that the operator's account covers the bond and the top-ups of `fund_senders`.
+    """Check that the operator's account covers the bond and the top-ups of `fund_settlement`.
 
     Raises:
         ConfigError: it holds too little on a chain.
     """
     bond_wei, target_wei, bonds = parse_wei(bond, "--bond"), parse_wei(gas, "--gas"), _Bonds(home)
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        needed = sum(call.value for call in await _top_ups(bonds, chain, target_wei))
+        needed = await _top_up_wei(bonds, chain, target_wei)
         needed += bond_wei if chain == bonds.spec.hub else 0
-        (held,) = await _balances(bonds, chain, [bonds.keys.address])
+        held = await _balance(bonds, chain, bonds.keys.address)
         if needed and held <= needed:
             raise ConfigError(
                 f"joining needs {ether_text(needed)} plus fees on chain {chain}, and the account"
@@ -297,16 +290,17 @@ async def check_funds(home: Path, bond: str, gas: str) -> None:
             )
 
 
-async def fund_senders(home: Path, amount: str) -> None:
-    """Top up the keeper's other sending accounts on every chain from the operator's account.
+async def fund_settlement(home: Path, amount: str) -> None:
+    """Top up the settlement account on every chain from the operator's account.
 
-    These accounts send the keeper's transactions that are not urgent.
-    An account that holds at least half of the amount is skipped, so a repeat sends nothing.
+    It sends all of the keeper's transactions that are not urgent. A chain on which it holds at
+    least half of the amount is skipped, so a repeat sends nothing.
     """
     target_wei, bonds = parse_wei(amount, "--gas"), _Bonds(home)
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        if sends := await _top_ups(bonds, chain, target_wei):
-            await send(bonds.settings, chain, bonds.keys.operator, sends)
+        if value := await _top_up_wei(bonds, chain, target_wei):
+            top_up = BatchCall(bonds.settlement, value=value)
+            await send(bonds.settings, chain, bonds.keys.operator, [top_up])
 
 
 async def check_posted(home: Path, admin: str, amount: str) -> None:

@@ -33,7 +33,7 @@ from keeper.cli.network.bond import (
     check_funds,
     check_posted,
     ether_text,
-    fund_senders,
+    fund_settlement,
     has_bond,
     join_bond,
     parse_wei,
@@ -104,8 +104,8 @@ def join(
         str,
         typer.Option(
             metavar=AMOUNT,
-            help="With --bond: native tokens for the gas of each of the keeper's other sending"
-            " accounts, like 0.05.",
+            help="With --bond: native tokens for the gas of the keeper's settlement account on"
+            " each chain, like 0.05.",
         ),
     ] = "",
     policy: Annotated[
@@ -289,7 +289,7 @@ async def _post_devnet_bond(running: control.Control, home: Path, bond_wei: int 
 
 
 async def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
-    """Post the bond unless there is one, and fund the other sending accounts."""
+    """Post the bond unless there is one, and fund the settlement account."""
     settings = config.load(home)
     spec = network.load(settings.network_file)
     if spec.id != network.load(descriptor).id:
@@ -313,7 +313,7 @@ async def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: s
         await join_bond(home, admin, bond)
         typer.echo(f"The bond of {bond} is posted. Only {admin} can withdraw it.", err=True)
     if gas:
-        await fund_senders(home, gas)
+        await fund_settlement(home, gas)
 
 
 def _create_devnet_home(

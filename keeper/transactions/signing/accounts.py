@@ -2,8 +2,8 @@
 
 A keeper has three accounts, one per role, so that a stuck transaction delays only its role.
 `URGENT` liquidates and hedges. `SETTLEMENT` relays sealed decisions and acts for the guard.
-`HOUSEKEEPING` is reserved for work that can wait. The operator's private key (`keys.operator`) is
-the local key of `URGENT`, and the other two are derived from it.
+`HOUSEKEEPING` is a spare, from which only its operator withdraws. The operator's private key
+(`keys.operator`) is the local key of `URGENT`, and the other two are derived from it.
 """
 
 from collections.abc import Callable, Iterable

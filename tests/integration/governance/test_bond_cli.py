@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.main import app
-from keeper.cli.network.bond import check_funds, check_posted, fund_senders
+from keeper.cli.network.bond import check_funds, check_posted, fund_settlement
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
@@ -27,7 +27,9 @@ from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.transactions.calls import BatchCall
+from keeper.transactions.request import SenderRole
 from keeper.transactions.sessions import session_sender
+from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 from tests.support.chains.trader_chains import GROUP
@@ -112,11 +114,14 @@ async def test_a_bond_is_posted_and_withdrawn(operator: Operator, capsys) -> Non
     assert "below the minimum of 1" in str((await operator.register("0.5", code=1)).exception)
     too_large = str((await operator.register("11", code=1)).exception)
     assert f"send more of the native token to 0x{operator.made.address.hex()}" in too_large
-    await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "0.4")
+    await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "0.9")
     with pytest.raises(ConfigError, match=f"needs 11 plus fees on chain {HUB}, .* holds 10;"):
-        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "1")
-    await trio.to_thread.run_sync(run_async, fund_senders, operator.home, "1")
-    await trio.to_thread.run_sync(run_async, check_funds, operator.home, "7.9", "1")
+        await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "2")
+    await trio.to_thread.run_sync(run_async, fund_settlement, operator.home, "1")
+    await trio.to_thread.run_sync(run_async, check_funds, operator.home, "8.9", "1")
+    for role, wei in ((SenderRole.SETTLEMENT, ETHER), (SenderRole.HOUSEKEEPING, 0)):
+        account = "0x" + role_address(operator.made.operator, role).hex()
+        assert await anvil.rpc.call("eth_getBalance", [account, "latest"]) == hex(wei)
     joined = await operator.register("2.5")
     assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
     assert joined["competes"] is True
