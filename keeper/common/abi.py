@@ -5,6 +5,7 @@ from typing import Any
 
 from eth_abi.abi import decode
 from eth_abi.exceptions import EncodingError
+from eth_abi.grammar import parse
 
 from keeper.common.hashing import abi_encode, keccak
 
@@ -15,7 +16,7 @@ def calldata(signature: str, *values: Any) -> bytes:
     Raises:
         ValueError: a value is not of its type.
     """
-    types = _split_types(signature.partition("(")[2][:-1])
+    types = _parameter_types(signature)
     try:
         return keccak(signature.encode())[:4] + abi_encode(types, values)
     except EncodingError as error:
@@ -32,15 +33,11 @@ def word(address: bytes) -> bytes:
     return address.rjust(32, b"\0")
 
 
-def _split_types(text: str) -> list[str]:
-    """Split a signature's parameter list into its types, without splitting tuples."""
-    types, depth, start = [], 0, 0
-    for index, char in enumerate(text):
-        depth += (char == "(") - (char == ")")
-        if char == "," and depth == 0:
-            types.append(text[start:index])
-            start = index + 1
-    return [*types, text[start:]] if text else []
+def _parameter_types(signature: str) -> list[str]:
+    parameters = signature[signature.index("(") :]
+    if parameters == "()":  # the grammar has no empty tuple
+        return []
+    return [one.to_type_str() for one in parse(parameters).components]
 
 
 def decode_output(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
