@@ -19,6 +19,7 @@ from keeper.common.endpoint_url import EndpointUrl, parse
 from keeper.common.errors import ConfigError, Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
+from keeper.web.tls import client_context
 
 PROXY_VARIABLE, NO_PROXY_VARIABLE = "KEEPER_PROXY", "KEEPER_NO_PROXY"
 STREAM_ERRORS = OSError, trio.BrokenResourceError, h11.RemoteProtocolError
@@ -118,7 +119,7 @@ async def _secure(
 @cache
 def _system_tls() -> ssl.SSLContext:
     """Load the system's certificates once; that takes tens of milliseconds."""
-    context = ssl.create_default_context()
+    context = client_context()
     context.set_alpn_protocols(["http/1.1"])
     return context
 

@@ -142,6 +142,7 @@ def test_plumbing_has_one_helper_each() -> None:
     writers = {"keeper.common.storage.files", "policies.data.convert"}
     assert modules_with(r"os\.(replace|link)\b|(temporary|draft)\.replace\(") == writers
     assert modules_with(r"\.encode_abi\(") <= {"keeper.devnet.contract_harness"}
+    assert modules_with(r"create_default_context|SSLContext\(") == {"keeper.web.tls"}
     assert modules_with(r"cp1252|UnicodeDammit") == {"policies.data.table_reader"}
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import httpx
 
 from keeper.common.errors import UnreachableError
+from keeper.web.tls import accepting_private_authorities
 
 DEFAULT_REGISTRY = "https://registry.npmjs.org"
 """npm's own default."""
@@ -67,7 +68,7 @@ def _download(name: str, target: Path) -> None:
     registry = settings.get(f"{scope}:registry") or settings.get("registry") or DEFAULT_REGISTRY
     url = f"{registry.rstrip('/')}/{package}/-/{base}-{version}.tgz"
     cafile = settings.get("cafile")
-    trusted = httpx.create_ssl_context()
+    trusted = accepting_private_authorities(httpx.create_ssl_context())
     trusted.load_default_certs(ssl.Purpose.SERVER_AUTH)
     if cafile := cafile or os.environ.get("NODE_EXTRA_CA_CERTS"):
         trusted.load_verify_locations(os.path.expanduser(cafile))

@@ -32,6 +32,7 @@ from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
 from keeper.node.monitoring.alerts import BY_URGENCY, Urgency
 from keeper.node.monitoring.conditions import Alert
 from keeper.settings.sections import Notify
+from keeper.web.tls import accept_private_authorities_in_urllib3
 
 if TYPE_CHECKING:
     import apprise
@@ -311,6 +312,7 @@ def receivers_of(urls: Sequence[str]) -> apprise.Apprise:
         raise ConfigError(
             "notifications need the package apprise", remedy=install_extra("notify")
         ) from error
+    accept_private_authorities_in_urllib3()
     logger = logging.getLogger("apprise")
     logger.setLevel(logging.WARNING)
     logger.addFilter(_note_exception)

@@ -30,6 +30,7 @@ from keeper.transactions.signing.signer import (
     with_signature,
 )
 from keeper.web.remote import Remote, Service
+from keeper.web.tls import client_context
 
 KEYS = "/api/v1/eth1/publicKeys"
 SIGN = "/api/v1/eth1/sign/"
@@ -73,7 +74,7 @@ def tls_of(section: SignerSection) -> ssl.SSLContext | None:
         return None
     file = section.authority
     try:
-        context = ssl.create_default_context(cafile=file or None)
+        context = client_context(file or None)
         if file := section.certificate:
             context.load_cert_chain(file, password="")
     except OSError as error:

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from keeper.common.errors import ConfigError, LocalError, install_extra
 from keeper.common.text import printable
 from keeper.web.pause import retry_after_s
+from keeper.web.tls import client_context
 
 PAGE = 300
 """Candles per request. OKX and Coinbase give no more."""
@@ -43,6 +44,8 @@ class CandleSource:
         if timeframe not in offered:
             raise ValueError(f"the candles of {exchange} are: {', '.join(offered) or 'none'}")
         self.step_ms: int = self._client.parse_timeframe(timeframe) * 1000
+        https = self._client.session.get_adapter("https://")
+        https.init_poolmanager(connections=1, maxsize=1, ssl_context=client_context())
         if url:
             self._client.fetch = partial(_fetch_from, url, self._client.fetch)
 
