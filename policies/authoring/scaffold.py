@@ -286,6 +286,7 @@ keeper policy backtest {source}--policy {name}.py:{title} {rival}
 
 # Install it, so that commands and keeper.toml accept the name `{name}`. This needs the keeper's
 # virtual environment to be active. With pipx, run `pipx inject --editable flowkeeper .` instead.
+# With uv, add `--with-editable .` to the `uv tool install` that installed the keeper.
 python -m pip install -e . && keeper policy list
 
 # Enable it on the keeper in DIRECTORY, in shadow mode: it decides on live data and sends nothing.
