@@ -21,8 +21,7 @@ from keeper.snapshot.application import decode_payload
 from keeper.snapshot.competition.award import auction_parameters
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
 from keeper.snapshot.competition.missed_turns import keepers_in_cooldown
-from keeper.snapshot.competition.state import AwardState
-from keeper.snapshot.competition.state import decode as decode_state
+from keeper.snapshot.competition.state import AwardState, auctions_in
 from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import Payload
@@ -54,8 +53,8 @@ def auctions_of(
         snapshot: the new final snapshot.
         payloads: those of the final blocks after `previous`, oldest first.
     """
-    after = decode_state(snapshot.state.rules["award"])
-    before = AwardState() if previous is None else decode_state(previous.state.rules["award"])
+    after = auctions_in(snapshot.state.rules)
+    before = AwardState() if previous is None else auctions_in(previous.state.rules)
     if len(payloads) <= 1 and not _has_new_award(before, after):
         return []
     blocks = [block for block in map(decode_payload, payloads) if block is not None]

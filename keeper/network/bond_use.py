@@ -11,7 +11,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import expected_waits
 from keeper.snapshot.competition.bond import free_bonds_in
-from keeper.snapshot.competition.state import decode
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.derive import Snapshot
 from policies import api
 
@@ -28,7 +28,7 @@ def bonds_at(
     records: Mapping[bytes, BondRecord],
 ) -> dict[bytes, api.Bond]:
     """Return the bonds that compete after a final view, by keeper, the largest free one first."""
-    state = decode(snapshot.state.rules["award"])
+    state = auctions_in(snapshot.state.rules)
     other_locks = Counter(state.orders.locks()) + Counter(state.standby.roster.locks)
     for miss in state.standby.misses:
         other_locks[miss.duty.keeper] += miss.duty.lock

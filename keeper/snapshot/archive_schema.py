@@ -21,8 +21,8 @@ from keeper.common.storage.chunks import Chunked, split
 from keeper.common.storage.codec import Codec
 from keeper.common.storage.store import Store
 from keeper.contracts.records.ledger import decode as decode_ledger
-from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.snapshot.competition.state import decode as decode_auctions
+from keeper.contracts.records.positions import LEDGER_STATE, ledger_in
+from keeper.snapshot.competition.state import AWARD_STATE, auctions_in
 from keeper.snapshot.header import DECISIONS_CODEC
 from keeper.snapshot.state import decode_state
 
@@ -110,11 +110,11 @@ def _move_states_to_chunks(rows: sqlite3.Connection) -> None:
 def _with_base(difference: bytes, base: bytes) -> bytes:
     """Return the canonical bytes of a state that was stored as a difference."""
     state, (base_ledger, roster) = decode_state(difference), _BASE.decode(base)
-    ledger = decode_ledger(state.rules[LEDGER_STATE])
+    ledger = ledger_in(state.rules)
     settled = decode_ledger(base_ledger).amounts.plus(ledger.settled.items())
     rules = {**state.rules, LEDGER_STATE: replace(ledger, settled=settled).encode()}
     if roster:
-        auctions = decode_auctions(rules["award"])
+        auctions = auctions_in(rules)
         standby = replace(auctions.standby, encoded_roster=roster)
-        rules["award"] = replace(auctions, standby=standby).encode()
+        rules[AWARD_STATE] = replace(auctions, standby=standby).encode()
     return replace(state, rules=rules).encode()

@@ -25,24 +25,34 @@ Sample = tuple[int, int]
 """Number and time of a block."""
 Samples = Mapping[ChainId, Inline[tuple[Sample, Sample]]]
 _CODEC = Codec[Samples](Samples, blank={})
-_samples = lru_cache(maxsize=8)(_CODEC.decode)
+_decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
-def advance(state: bytes, cut: Mapping[ChainId, CutBlock]) -> bytes:
+def encode(samples: Samples) -> bytes:
+    """Return the bytes for the agreed state."""
+    return _CODEC.encode(samples)
+
+
+def block_rates_in(states: Mapping[str, bytes]) -> Samples:
+    """Return the samples among a snapshot's rule states."""
+    return _decode(states.get(STATE_KEY, b""))
+
+
+def advance(previous: Samples, cut: Mapping[ChainId, CutBlock]) -> Samples:
     """Return the state after a view: per chain an old sample, and the one that will replace it."""
-    samples = dict(_samples(state))
+    samples = dict(previous)
     for chain, block in cut.items():
         current = (block.number, block.timestamp)
         old, new = samples.get(chain, (current, current))
         if block.timestamp >= new[1] + SPAN_S:
             old, new = new, current
         samples[chain] = old, new
-    return _CODEC.encode(samples)
+    return samples
 
 
 def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
     """Return the blocks that a chain produces in a time, rounded up; 0 if the rate is unknown."""
-    block, pair = context.cut[chain], _samples(context.block_rates).get(chain)
+    block, pair = context.cut[chain], context.block_rates.get(chain)
     number, timestamp = pair[0] if pair else (block.number, block.timestamp)
     elapsed = block.timestamp - timestamp
     return 0 if elapsed < MIN_SPAN_S else ceil_div(seconds * (block.number - number), elapsed)
@@ -53,13 +63,13 @@ def seconds_for(context: Context, chain: ChainId, blocks: int) -> int:
     return _seconds(context.block_rates, context.cut[chain], blocks)
 
 
-def block_ms(state: bytes, block: CutBlock) -> int:
-    """Return the time between blocks at a cut, given this module's state; 0 if it is unknown."""
-    return _seconds(state, block, 1_000)
+def block_ms(samples: Samples, block: CutBlock) -> int:
+    """Return the time between blocks at a cut; 0 if it is unknown."""
+    return _seconds(samples, block, 1_000)
 
 
-def _seconds(state: bytes, block: CutBlock, blocks: int) -> int:
-    pair = _samples(state).get(block.chain)
+def _seconds(samples: Samples, block: CutBlock, blocks: int) -> int:
+    pair = samples.get(block.chain)
     number, timestamp = pair[0] if pair else (block.number, block.timestamp)
     elapsed, produced = block.timestamp - timestamp, block.number - number
     return 0 if elapsed < MIN_SPAN_S or not produced else ceil_div(blocks * elapsed, produced)

@@ -1,5 +1,6 @@
 """The agreed state of the rule that decides flows. The pools' credits depend on it too."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from keeper.common.storage.codec import BigInt, Codec, OmitDefault
@@ -68,3 +69,9 @@ class FlowState:
 
 
 _CODEC = Codec[FlowState](FlowState)
+
+
+def flows_in(states: Mapping[str, bytes]) -> FlowState:
+    """Return the decided flows among a snapshot's rule states."""
+    raw = states.get(FLOW_STATE)
+    return FlowState.decode(raw) if raw else FlowState()

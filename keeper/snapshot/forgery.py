@@ -51,7 +51,7 @@ MAX_UNSPENT = 4_096
 """Unspent leaves remembered, newest first. Relayers deliver nearly every decision, so there are
 few; one that is used after it was forgotten causes a needless key rotation."""
 _UNSPENT_CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
-unspent_leaves = lru_cache(maxsize=8)(_UNSPENT_CODEC.decode)
+_decode_unspent = lru_cache(maxsize=8)(_UNSPENT_CODEC.decode)
 _CODEC = Codec[Mapping[bytes, int]](Mapping[bytes, int], blank={})
 _ADDRESS_BYTES = 20
 
@@ -123,25 +123,36 @@ class Forgery:
         return _QUEUED_CODEC.encode(self.queued) if self.queued else b""
 
 
+def forgery_in(states: Mapping[str, bytes]) -> Forgery:
+    """Return the forgeries that a snapshot's rule states remember. None of them is new."""
+    return Forgery(
+        recipients=_CODEC.decode(states.get(STATE_KEY, b"")),
+        queued=_QUEUED_CODEC.decode(states.get(QUEUED_KEY, b"")),
+    )
+
+
+def unspent_in(states: Mapping[str, bytes]) -> tuple[bytes, ...]:
+    """Return the unspent leaves among a snapshot's rule states, the newest first."""
+    return _decode_unspent(states.get(UNSPENT_KEY, b""))
+
+
 def advance(
-    state: bytes,
+    previous: Forgery,
     network: NetworkSpec,
     tables: Mapping[ChainId, Table],
     legitimate: Iterable[bytes],
     now_s: int,
-    queued_state: bytes = b"",
     replaying: Collection[ChainId] = (),
 ) -> Forgery:
     """Return the known forgeries after a view.
 
     Args:
-        state: the parent's encoded forgery state.
+        previous: those of the parent.
         network: the contents of network.json.
         tables: each chain's events. Their `finished` part has those since the parent's cut.
         legitimate: leaves that consensus decided and that contracts may still accept. Read only if
             needed.
         now_s: the view's time.
-        queued_state: the parent's state under `QUEUED_KEY`.
         replaying: chains that may execute past decisions again, after reverting final blocks.
     """
     effects = [
@@ -153,11 +164,9 @@ def advance(
     ]
     known = frozenset(legitimate if effects else ())
     forged = tuple(effect for effect in effects if effect.leaf not in known)
-    queued, finished = _queue(queued_state, forged, tables)
+    queued, finished = _queue(previous.queued, forged, tables)
     forged = tuple(dict.fromkeys((*forged, *finished)))
-    recipients = {
-        account: until for account, until in _CODEC.decode(state).items() if until > now_s
-    }
+    recipients = {account: until for account, until in previous.recipients.items() if until > now_s}
     for effect in forged:
         until = now_s + (RECOVERY_S if effect.token.strip(b"\0") else BLOCK_RELEASES_S)
         recipients[effect.account] = max(until, recipients.get(effect.account, 0))
@@ -185,12 +194,12 @@ def _was_queued(effect: SealEffect, table: Table) -> bool:
 
 
 def _queue(
-    state: bytes, forged: Iterable[SealEffect], tables: Mapping[ChainId, Table]
+    queued: Iterable[SealEffect], forged: Iterable[SealEffect], tables: Mapping[ChainId, Table]
 ) -> tuple[tuple[SealEffect, ...], tuple[SealEffect, ...]]:
     """Return the forged transfers that wait in a queue, and those that it has just paid."""
     new = [effect for effect in forged if _was_queued(effect, tables[effect.chain])]
     waiting, finished = list[SealEffect](), list[SealEffect]()
-    for at in (*_QUEUED_CODEC.decode(state), *new):
+    for at in (*queued, *new):
         table = tables.get(at.chain)
         if table is not None and table.get(at.contract, FINISHED_TOPIC, at.leaf) is not None:
             finished.append(at)
@@ -200,12 +209,12 @@ def _queue(
     return tuple(waiting[:MAX_QUEUED]), tuple(finished)
 
 
-def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
-    """Return the state of unspent leaves after the rules have given up some more."""
+def with_unspent(states: Mapping[str, bytes], given_up: Sequence[bytes]) -> bytes:
+    """Return the encoded unspent leaves after the rules have given up some more."""
     if not given_up:
-        return state
+        return states.get(UNSPENT_KEY, b"")
     return _UNSPENT_CODEC.encode(
-        tuple(dict.fromkeys((*given_up, *unspent_leaves(state))))[:MAX_UNSPENT]
+        tuple(dict.fromkeys((*given_up, *unspent_in(states))))[:MAX_UNSPENT]
     )
 
 

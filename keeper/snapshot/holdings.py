@@ -19,8 +19,8 @@ from keeper.common.legs import Leg
 from keeper.common.storage.rows import Row, Rows
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps, vault
-from keeper.contracts.records.ledger import LossLedger, decode
-from keeper.contracts.records.positions import LEDGER_STATE, accounts
+from keeper.contracts.records.ledger import LossLedger
+from keeper.contracts.records.positions import legs_by_account
 from keeper.margin.positions import Legs
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.outstanding import deduct_releases
@@ -64,22 +64,17 @@ class LegSources:
 
     Args:
         tables: the records of each chain at the cut.
-        ledger: the parent's encoded ledger of settled profits and losses.
+        losses: the parent's ledger of settled profits and losses.
         corrections: account → collateral to add, negative to subtract (see recovery.py).
         dust: the dust filter, if any.
         releases: account → the releases in flight to deduct (see `deducted_releases`).
     """
 
     tables: Mapping[ChainId, Table]
-    ledger: bytes
+    losses: LossLedger = field(repr=False)
     corrections: Legs = field(default_factory=dict)
     dust: DustFilter | None = None
     releases: Mapping[bytes, list[Decision]] = field(default_factory=dict)
-    losses: LossLedger = field(init=False, compare=False, repr=False)
-    """The decoded ledger. Some views later, decoding it would read every account's entry."""
-
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "losses", decode(self.ledger))
 
 
 def legs_at(
@@ -129,11 +124,11 @@ def recorded_legs(
     network: NetworkSpec, sources: LegSources, only: Collection[bytes] | None
 ) -> Legs:
     """Return the legs before any adjustment. With `only`, those of others are incomplete."""
-    rules, tables = {LEDGER_STATE: sources.ledger}, sources.tables
+    losses, tables = sources.losses, sources.tables
     if only is None:
-        return accounts(network, tables, rules)
+        return legs_by_account(network, tables, losses)
     filtered = {chain: FilteredRecords(table, only) for chain, table in tables.items()}
-    return accounts(network, filtered, rules, tables, only=only)
+    return legs_by_account(network, filtered, losses, tables, only=only)
 
 
 def _adjusted(

@@ -18,7 +18,7 @@ from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clearing.veto import VetoRule
-from keeper.snapshot.committee.rotation import CommitteeRule, rotation_of
+from keeper.snapshot.committee.rotation import CommitteeRule, rotation_in
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
@@ -159,7 +159,7 @@ class Net:
     @property
     def thefts(self) -> tuple[int, ...]:
         """The epochs whose group key is known to be stolen."""
-        state = rotation_of(self.snapshot.state)
+        state = rotation_in(self.snapshot.state.rules)
         return () if state is None else state.stolen
 
     def only(self, kind: str) -> Decision:

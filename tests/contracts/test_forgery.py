@@ -127,7 +127,7 @@ def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
     leaf, *award = seal_award_of_version_6(env, **terms)
     if not forged:  # the agreed state knows this leaf
         agreed = net.snapshot.state
-        rules = {**agreed.rules, forgery.UNSPENT_KEY: forgery.with_unspent(b"", [leaf])}
+        rules = {**agreed.rules, forgery.UNSPENT_KEY: forgery.with_unspent({}, [leaf])}
         net.snapshot = replace(net.snapshot, state=replace(agreed, rules=rules))
     net.call("Awards", "execute", *award, 4 * E8, receiver, sender="thief")
     net.settle()

@@ -25,7 +25,7 @@ from keeper.snapshot.committee.rotation import (
     Rotation,
     _absent_keepers,
     is_closed,
-    rotation_of,
+    rotation_in,
 )
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.settlement.flow import FlowRule
@@ -62,7 +62,7 @@ class RotationNet(Net):
 
     @property
     def rotation(self) -> Rotation:
-        state = rotation_of(self.snapshot.state)
+        state = rotation_in(self.snapshot.state.rules)
         assert state is not None
         return state
 

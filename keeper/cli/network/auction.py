@@ -33,7 +33,13 @@ from keeper.common.units import symbol_text
 from keeper.flows.certified_state import open_archive
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.order_state import describe
-from keeper.snapshot.competition.state import AwardState, OpenAward, SealedCharge, decode
+from keeper.snapshot.competition.state import (
+    AWARD_STATE,
+    AwardState,
+    OpenAward,
+    SealedCharge,
+    auctions_in,
+)
 from keeper.snapshot.competition.tasks.task import LiquidationTask
 from policies.records.auction import AuctionRecord
 from policies.records.format import RecordError, RecordReader
@@ -42,13 +48,13 @@ app = typer.Typer(no_args_is_help=True, help="Inspect auction tasks, rounds and 
 
 
 def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
-    """Return the latest finalized view and its auction state, which the rule "award" keeps."""
+    """Return the latest finalized view and its auction state."""
     newest = archive.newest_state()
-    if newest is None or "award" not in newest[1].rules:
+    if newest is None or AWARD_STATE not in newest[1].rules:
         raise ConfigError(
             "this keeper has no finalized view yet", where=str(home), remedy="keeper status"
         )
-    return newest[0], decode(newest[1].rules["award"])
+    return newest[0], auctions_in(newest[1].rules)
 
 
 def _task(task: LiquidationTask) -> dict[str, Any]:

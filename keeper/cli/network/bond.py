@@ -36,7 +36,7 @@ from keeper.node.earlier_home import clear_imported
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.committee.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_in
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.snapshot.state import SnapshotState
 from keeper.transactions.calls import BatchCall
@@ -196,7 +196,7 @@ class _Bonds:
             typer.echo(KEEP_RUNNING, err=True)
             return
         state = self._agreed_state()
-        rotation = rotation_of(state) if state else None
+        rotation = rotation_in(state.rules) if state else None
         if rotation and any(one.address == self.keys.address for one in rotation.selected):
             typer.echo(SELECTED, err=True)
 

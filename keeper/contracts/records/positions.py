@@ -76,10 +76,22 @@ def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
     return frozenset(account_ids)
 
 
+def ledger_in(states: Mapping[str, bytes]) -> LossLedger:
+    """Return the ledger of settled PnL among a snapshot's rule states."""
+    return decode(states.get(LEDGER_STATE, b""))
+
+
 def accounts(
+    network: NetworkSpec, tables: Tables, rules: Mapping[str, bytes] | None = None
+) -> dict[bytes, tuple[Leg, ...]]:
+    """Return `legs_by_account` after a snapshot. Without its rule states, no PnL is settled."""
+    return legs_by_account(network, tables, ledger_in(rules or {}))
+
+
+def legs_by_account(
     network: NetworkSpec,
     tables: Tables,
-    rules: Mapping[str, bytes] | None = None,
+    ledger: LossLedger,
     all_tables: Tables | None = None,
     only: Collection[bytes] | None = None,
 ) -> dict[bytes, tuple[Leg, ...]]:
@@ -88,13 +100,12 @@ def accounts(
     Args:
         network: the contents of network.json.
         tables: the records of each chain at the cut.
-        rules: the previous snapshot's stored states by key, which include the ledger. Without them,
-            no PnL counts as settled.
+        ledger: the previous snapshot's ledger.
         all_tables: all records, if `tables` has those of some accounts only.
         only: those accounts. The legs of the others are then incomplete.
     """
     # `advance` settles the transfers executed by the cut. Without clocks, none of them expires.
-    ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(all_tables or tables, clocks={})
+    ledger = ledger.advance(all_tables or tables, clocks={})
     by_account: dict[bytes, list[Leg]] = {}
     for spec in network.chains:
         records = tables.get(spec.id)

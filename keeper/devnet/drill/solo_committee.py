@@ -18,7 +18,7 @@ from keeper.common.units import ceil_div
 from keeper.contracts.calls import SealTuple
 from keeper.devnet.drill.forks import ChainForks
 from keeper.snapshot.competition.bids import Commit
-from keeper.snapshot.competition.state import AwardState, decode
+from keeper.snapshot.competition.state import AwardState, auctions_in
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive
 
@@ -55,7 +55,7 @@ class SoloCommittee:
     async def view(self) -> AwardState:
         """Derive the next view and return its auction state."""
         await self.derive()
-        state = decode(self.snapshot.state.rules["award"])
+        state = auctions_in(self.snapshot.state.rules)
         # An auction round is named by its view, and is open until its bids are revealed.
         open_views = {state.collecting, *state.late, *(round_.view for round_ in state.revealing)}
         self.bid_commitments = [

@@ -18,9 +18,14 @@ from keeper.contracts import selector, topic
 from keeper.contracts.quotes import LoggedDue
 from keeper.contracts.records.awards import VOIDED_TOPIC
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.perps import DUE_TOPIC, FILLED_TOPIC, ORDERED_TOPIC
-from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
+from keeper.contracts.records.positions import (
+    accounts,
+    funding,
+    ledger_in,
+    system_accounts,
+    unsettled,
+)
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.results import (
     EXECUTED_TOPIC,
@@ -168,7 +173,7 @@ def _claims_paid(
     if store.state is None:
         return 0
     # The ledger records how much of each account's realised result has been paid.
-    ledger = decode_ledger(store.state.rules["transfer"])
+    ledger = ledger_in(store.state.rules)
     ledger = ledger.advance({chain: one.table for chain, one in facts.items()}, {})
     minimum = cluster.parameters.clearing.transfer_minimum
     open_: set[bytes] = set()

@@ -22,7 +22,7 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.committee import revoked
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.committee.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_in
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView, SealedViews, voted_view
@@ -92,7 +92,7 @@ class Authorizations:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Note the stolen keys. Chains refuse their seals long before the revocation is final."""
-        rotation = rotation_of(snapshot.state)
+        rotation = rotation_in(snapshot.state.rules)
         self._stolen = rotation.stolen if rotation else ()
         tick = self._recent[snapshot.header.view] = snapshot.header.tick
         overdue = tick - 1000 * SEAL_WAIT_S // self._network.tick_ms

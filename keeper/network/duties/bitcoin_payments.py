@@ -31,8 +31,7 @@ from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.settlement.bitcoin import NAME as BITCOIN_RULE
-from keeper.snapshot.settlement.bitcoin import payments_of
+from keeper.snapshot.settlement.bitcoin import coin_payments_in
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.frost.batch import BatchSigner, Effect, Refused, Send, Signed, SigningItem, SigningJob
 from p2p.frost.batch_messages import decode, encode
@@ -140,7 +139,7 @@ class BitcoinPayer:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the payments from a final snapshot. New ones lock their inputs before signing."""
-        by_chain = payments_of(snapshot.state.rules.get(BITCOIN_RULE, b""))
+        by_chain = coin_payments_in(snapshot.state.rules)
         tables = {} if snapshot.cache is None else snapshot.cache.sources.tables
         still_open = dict[bytes, _UnconfirmedPayment]()
         for chain, payments in by_chain.items():

@@ -58,7 +58,7 @@ from keeper.network.duties.relay_queue import LaneKind, PendingDecision, RelayLa
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
 from keeper.network.duties.used_leaves import UsedLeaves
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.competition.state import decode as decode_awards
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
@@ -236,7 +236,7 @@ class DecisionRelayer:
         if not tasks or not self._network.contracts.counts_seconds:
             return {}
         now_s = time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
-        awards = decode_awards(snapshot.state.rules["award"]).awards
+        awards = auctions_in(snapshot.state.rules).awards
         # `step` is the length of a runner-up's window.
         return {it.task.id: it.step for it in awards if it.task.id in tasks and it.start <= now_s}
 

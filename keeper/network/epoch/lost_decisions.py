@@ -88,9 +88,9 @@ async def find_lost_decisions(
             at_heads[chain] = watcher.index.newest.table.apply(indexed)
     known = (
         *(decision.leaf for decision in snapshot.state.outstanding),
-        *forgery.unspent_leaves(snapshot.state.rules.get(forgery.UNSPENT_KEY, b"")),
+        *forgery.unspent_in(snapshot.state.rules),
     )
-    forged = forgery.advance(b"", network, tables, known, now_s=0)
+    forged = forgery.advance(forgery.Forgery(), network, tables, known, now_s=0)
     payments = (one for one in forged.new_effects if one.source.strip(b"\0"))
     count_unfinal = sum(one.leaf in unfinal for one in payments)
     return LostDecisions(forged, count_unfinal, unread, _next_keys(network, at_heads))

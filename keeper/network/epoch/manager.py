@@ -62,7 +62,7 @@ from keeper.node.earlier_home import mark_imported, mark_restored_if_imported
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot.committee.rotation import Rotation, is_closed, rotation_of
+from keeper.snapshot.committee.rotation import Rotation, is_closed, rotation_in
 from p2p.consensus.journal import Journal
 from p2p.frost.keys import KeyShare
 from p2p.frost.transcript import Recovery
@@ -136,7 +136,7 @@ class EpochManager:
     def rotation(self) -> Rotation | None:
         """Return the agreed state of the committee change, or None without a final view."""
         newest = self.snapshots.newest if self.snapshots else None
-        return None if newest is None else rotation_of(newest.state)
+        return None if newest is None else rotation_in(newest.state.rules)
 
     def missing(self) -> list[str]:
         """Return the peers that the first ceremony waits for."""

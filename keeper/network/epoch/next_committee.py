@@ -37,7 +37,7 @@ from keeper.network.epoch.ceremony import (
 from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.objects import NextCommitteeStatus
-from keeper.snapshot.committee.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_in
 from keeper.snapshot.derive import Snapshot
 from p2p.consensus.journal import Journal
 from p2p.identity import peer_id_text
@@ -85,7 +85,7 @@ class NextCommitteeKeygen:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
-        state, selected, is_running = rotation_of(snapshot.state), None, False
+        state, selected, is_running = rotation_in(snapshot.state.rules), None, False
         if state is not None and state.selected:
             selected = state.next_committee(self._parts.network)
             is_running = state.in_ceremony(snapshot.header.tick) or state.closed

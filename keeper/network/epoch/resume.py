@@ -30,7 +30,7 @@ from keeper.network.epoch.resume_request import (
 from keeper.network.epoch.session import ConsensusSession
 from keeper.network.sync.newest_state import AdoptableState, NewestState, StateSurvey
 from keeper.node.backup_state import BackupState
-from keeper.snapshot.committee.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_in
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.state import OutdatedError
 from p2p.consensus.recovery import SLOT_TICKS
@@ -155,7 +155,7 @@ class Resumer:
                 " the vaults' funds can be locked for good."
             )
             yield f"{FIND_RECORD} {self._records.recover_command(key.epoch)}"
-            yield key.replacement(rotation_of(snapshot.state))
+            yield key.replacement(rotation_in(snapshot.state.rules))
 
     def _committees(self) -> list[Committee]:
         """Return the newest committee and the one before it. Earlier members may have no bond."""

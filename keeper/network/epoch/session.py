@@ -35,7 +35,7 @@ from keeper.network.epoch.rest import rest_ticks
 from keeper.node.earlier_home import restored_at
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.committee.rotation import is_closed
-from keeper.snapshot.competition.state import decode as decode_auctions
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.outstanding import KINDS_NEEDING_VOTES
@@ -432,7 +432,7 @@ class ConsensusSession:
     # observations
 
     def _on_final(self, snapshot: Snapshot) -> None:
-        auctions = decode_auctions(snapshot.state.rules["award"])
+        auctions = auctions_in(snapshot.state.rules)
         has_work = bool(
             snapshot.decisions or auctions.tasks or auctions.revealing or auctions.awards
         ) or any(one.kind in KINDS_NEEDING_VOTES for one in snapshot.state.outstanding)

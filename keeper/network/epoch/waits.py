@@ -27,7 +27,7 @@ from keeper.contracts.records.committee import (
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.committee.approvals import approvals_in
-from keeper.snapshot.committee.rotation import COIN_WAIT_S, Rotation, rotation_of
+from keeper.snapshot.committee.rotation import COIN_WAIT_S, Rotation, rotation_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_text
@@ -140,7 +140,7 @@ class SeatWaits:
         self._setting, self._tables, self._me = setting, tables, me
         self._network, self._tick = setting.network, snapshot.header.tick
         self._rules = snapshot.parameters(setting).rotation
-        self._rotation = rotation_of(snapshot.state)
+        self._rotation = rotation_in(snapshot.state.rules)
         self._listed = approvals_in(snapshot.state.rules).members or setting.members
 
     def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:

@@ -8,7 +8,7 @@ from keeper.common.legs import LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records import ledger
 from keeper.contracts.records.events import leaf_used
-from keeper.contracts.records.positions import LEDGER_STATE, unsettled
+from keeper.contracts.records.positions import ledger_in, unsettled
 from keeper.network.live.income import Tables, payment_value
 from keeper.network.live.objects import AuctionStage, AuctionSubject
 from keeper.network.status.accounts import leg_value
@@ -133,7 +133,7 @@ class LossSettlement:
     ) -> None:
         self._network, self._snapshot, self._tables = network, snapshot, tables
         self._minimum = minimum
-        self._losses = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b""))
+        self._losses = ledger_in(snapshot.state.rules)
         self._decided = {decision.leaf: decision for decision in snapshot.decisions}
         followed = {*self._decided, *(leaf for one in executed for _, _, leaf in one.transfers)}
         self._paying: dict[ledger.Key, list[ledger.PendingTransfer]] = {}

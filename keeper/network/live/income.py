@@ -23,6 +23,7 @@ from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.committee import governance
+from keeper.snapshot.committee.governance import governance_in
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from policies.api import Kind
@@ -76,7 +77,7 @@ def delivery_entry(order: bytes, origin: int, spread: int, rebate: int) -> Incom
 
 def parameters_at(network: NetworkSpec, snapshot: Snapshot) -> Parameters:
     """Return the parameters that were in force in a view."""
-    governed = snapshot.state.rules.get(governance.STATE_KEY, b"")
+    governed = governance_in(snapshot.state.rules)
     initial = Parameters.decode(network.parameters) if network.parameters else Parameters.devnet()
     return governance.in_force(initial, governed)
 

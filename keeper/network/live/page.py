@@ -29,7 +29,7 @@ from keeper.node.api.status import json_response
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
 from keeper.node.policy_runtime.control import control_of
-from keeper.snapshot.competition import state as award_state
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import account_of
@@ -132,7 +132,7 @@ class LivePage:
         opened = []
         competing = {}
         if snapshots is not None and snapshots.newest is not None:
-            opened = auctions.open_rows(award_state.decode(snapshots.newest.state.rules["award"]))
+            opened = auctions.open_rows(auctions_in(snapshots.newest.state.rules))
             parameters = snapshots.newest.parameters(snapshots.setting)
             competing = bonds_at(self._parts.network, parameters, snapshots.newest, self._bonds)
         return {

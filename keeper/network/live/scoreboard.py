@@ -44,10 +44,9 @@ from keeper.network.live.own_awards import OwnDuties, end_duties, ending_of
 from keeper.network.live.ranking import NetHistory, scores
 from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.bids import MAX_PRICE
 from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions
-from keeper.snapshot.competition.state import AwardState
+from keeper.snapshot.competition.state import AwardState, auctions_in
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import Snapshot
 from policies.api import Bond, Kind
@@ -196,7 +195,7 @@ class LiveScoreboard:
             return
         found = ((block.chain, self._table_at(block)) for block in snapshot.header.cut)
         tables = {chain: table for chain, table in found if table is not None}
-        awards = award_state.decode(snapshot.state.rules["award"])
+        awards = auctions_in(snapshot.state.rules)
         if state.since_view is None:
             state.since_view, self.revision = view, revision + 1
         has_gap = state.header not in (b"", snapshot.header.previous)

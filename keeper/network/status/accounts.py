@@ -36,7 +36,7 @@ from keeper.node.dashboard.overview import SPARKLINE_POINTS
 from keeper.node.monitoring.alerts import Urgency
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import RiskGroup
-from keeper.snapshot.competition.state import decode as decode_awards
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.derive import Snapshot
 
 PRICE_FALLS_PPM = (100_000, 200_000, 300_000)
@@ -133,8 +133,7 @@ class NetworkAccounts:
         """Return whether a task's open award closes a position for its pool's sake."""
         snapshots = self._snapshots()
         newest = None if snapshots is None else snapshots.newest
-        raw = None if newest is None else newest.state.rules.get("award")
-        return raw is not None and task in _deleveraging_tasks(raw)
+        return newest is not None and task in _deleveraging_tasks(newest.state.rules)
 
     def _health_history(self, account: bytes) -> list[int]:
         if self._snapshot is None or account not in self._snapshot.legs:
@@ -245,8 +244,8 @@ def _moved_engines(marks: Marks) -> dict[int, Engine]:
 
 
 @partial(memoize_by_identity, maxsize=1)
-def _deleveraging_tasks(state: bytes) -> set[bytes]:
-    return {award.task.id for award in decode_awards(state).awards if award.task.pool}
+def _deleveraging_tasks(states: Mapping[str, bytes]) -> set[bytes]:
+    return {award.task.id for award in auctions_in(states).awards if award.task.pool}
 
 
 def marks_after_fall(marks: Marks, fall_ppm: int) -> Marks:

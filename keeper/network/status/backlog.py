@@ -30,9 +30,9 @@ from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import block_rate
 from keeper.snapshot.bounds import full_queues
-from keeper.snapshot.clearing import breakers
+from keeper.snapshot.clearing.breakers import breakers_in
 from keeper.snapshot.clearing.valuation import covers_in, under_notice
-from keeper.snapshot.competition.state import decode as decode_awards
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.competition.tasks.close_plan import after_close
 from keeper.snapshot.competition.tasks.feed_checks import (
     lacks_closing_price,
@@ -91,7 +91,7 @@ class BacklogConditions:
     async def read_executions(self) -> float:
         """Ask each chain about its open awards that are not known as done. Return the pause."""
         if (snapshots := self._snapshots()) is not None and snapshots.newest is not None:
-            awards = decode_awards(snapshots.newest.state.rules["award"]).awards
+            awards = auctions_in(snapshots.newest.state.rules).awards
             open_tasks = {award.task.id for award in awards}
             self._done = {task: state for task, state in self._done.items() if task in open_tasks}
             async with trio.open_nursery() as nursery:
@@ -154,7 +154,7 @@ def _waiting_accounts(
     unhealthy &= ~under_notice(book, covers_in(snapshot.state.rules), now_ms // 1000)
     unhealthy = unhealthy_at_all_feeds(book, snapshot.state.prices, unhealthy)
     left: dict[bytes, dict[Target, int]] = {}
-    for award in decode_awards(snapshot.state.rules["award"]).awards:
+    for award in auctions_in(snapshot.state.rules).awards:
         if (size := done.get(award.task.id)) is not None:
             left.setdefault(award.task.target.account, {})[award.task.target] = size
     engine = Engine(book.marks)
@@ -195,7 +195,7 @@ def _cause(
     setting: EpochSetting, snapshot: Snapshot, account: bytes, done: Mapping[bytes, int]
 ) -> tuple[str, Remedy]:
     """Return what keeps an account from its liquidation."""
-    parameters, state = snapshot.parameters(setting), decode_awards(snapshot.state.rules["award"])
+    parameters, state = snapshot.parameters(setting), auctions_in(snapshot.state.rules)
     network = setting.network
     now_s = (network.genesis_time_ms + snapshot.header.tick * network.tick_ms) // 1000
     if not network.contracts.counts_seconds:
@@ -213,7 +213,7 @@ def _cause(
             and (found := _limit(setting, snapshot, leg, now_s))
         ):
             return found
-    rates = snapshot.state.rules.get(block_rate.STATE_KEY, b"")
+    rates = block_rate.block_rates_in(snapshot.state.rules)
     block_ms = {block.chain: block_rate.block_ms(rates, block) for block in snapshot.header.cut}
     if now_s:
         for chain in sorted(chains_at_sending_limit(state.awards, block_ms, now_s)):
@@ -245,7 +245,7 @@ def _limit(
         if setting.network.contracts_on(leg.chain).award_names_price:
             return f"the feeds of {market} disagree", _BREAKERS
         return f"the feed of {place} is too far from the agreed price", _BREAKERS
-    board = breakers.decode(snapshot.state.rules["breakers"]).board
+    board = breakers_in(snapshot.state.rules).board
     levels = levels_on_chain(board, leg.chain, parameters.margin.chain_of[leg.chain].bridge_class)
     level = max(
         levels.get((scope, RestrictedAction.LIQUIDATE), BreakerLevel.CLOSED)

@@ -28,7 +28,7 @@ from keeper.network.objects import (
 )
 from keeper.network.status.reachability import UNCHECKED, Reachability
 from keeper.node.services import Services
-from keeper.snapshot.clearing import breakers
+from keeper.snapshot.clearing.breakers import breakers_in
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import account_of
@@ -69,8 +69,7 @@ class NetworkStatus:
     def tripped_breakers(self) -> Board:
         """Return the tripped circuit breakers in the consensus state."""
         newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
-        state = None if newest is None else newest.state.rules.get("breakers")
-        return () if state is None else breakers.decode(state).board
+        return () if newest is None else breakers_in(newest.state.rules).board
 
     def missing_votes(self) -> dict[int, str]:
         """Return a clause with the cause for each other member that has stopped voting."""

@@ -59,7 +59,7 @@ def waiting_withdrawals(network: NetworkSpec, snapshot: Snapshot) -> Iterator[Pe
     if snapshot.cache is None:
         return
     context = snapshot.cache.context
-    answered = backoff.decode(snapshot.state.rules.get("release", b""))
+    answered = backoff.backoffs_in(snapshot.state.rules)
     in_flight = {withdrawal_id(one) for one in snapshot.state.outstanding if one.kind == "Release"}
     unanswered = list[tuple[int, WithdrawRequest]]()
     for chain, table in snapshot.cache.sources.tables.items():

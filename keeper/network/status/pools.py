@@ -5,9 +5,9 @@ from functools import partial
 from msgspec.structs import replace
 
 from keeper.common.units import ChainId
-from keeper.contracts.records.ledger import LossLedger, decode
+from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import PoolShares
-from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.records.positions import ledger_in
 from keeper.margin.borrowing import utilization_ppm
 from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
@@ -22,7 +22,7 @@ def pool_statuses(
     setting: EpochSetting, snapshot: Snapshot, lender: bytes | None = None
 ) -> list[PoolStatus]:
     """Return the pools of a snapshot, with an account's share of those whose value is known."""
-    ledger = decode(snapshot.state.rules.get(LEDGER_STATE, b""))
+    ledger = ledger_in(snapshot.state.rules)
     covers = covers_in(snapshot.state.rules)
     parameters = snapshot.parameters(setting)
     paying = pool_payments(setting.network, parameters, snapshot.state.outstanding)

@@ -11,7 +11,6 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.queries.objects import AccountQuote, NetworkQuotes, QuotedMarket
 from keeper.snapshot.quotes.pricing import ViewPricing
 from keeper.snapshot.quotes.rule import (
-    STATE_KEY,
     AgreedQuote,
     RecentTrades,
     quote_decision,
@@ -31,7 +30,7 @@ class ViewQuotes:
     ) -> None:
         self.snapshot, self._view_with_votes = snapshot, view_with_votes
         self._network, self._now_s = context.network, context.now_ms // 1000
-        quotes = quotes_in(snapshot.state.rules.get(STATE_KEY, b""))
+        quotes = quotes_in(snapshot.state.rules)
         self._newest = {(quote.order.chain, quote.order.account): quote for quote in quotes}
         self._markets = _markets(context, RecentTrades(quotes))
         self._voted: dict[AgreedQuote, Json[AccountQuote] | None] = {}

@@ -28,8 +28,9 @@ from keeper.network.status.invariants import ConservationMonitor
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.bitcoin import usual_age_s
-from keeper.snapshot.clearing import breakers
+from keeper.snapshot.clearing.breakers import breakers_in
 from keeper.snapshot.committee import governance
+from keeper.snapshot.committee.governance import governance_in
 from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)
@@ -50,7 +51,7 @@ class RiskReporter:
         self._parts, self._newest = parts, newest
         self.conservation = ConservationMonitor(parts.network, parts.watchers, parts.metrics)
         self._seen, self._skipping = 0, False
-        self._governance_state = b""
+        self._governance_state = governance.GovernanceState()
         self.tick: TickFile | None = None
         """The latest reported tick; `report` is its report."""
         self.report: Report | None = None
@@ -83,12 +84,12 @@ class RiskReporter:
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
         """Log the outcome of a governance proposal once."""
-        state = snapshot.state.rules.get(governance.STATE_KEY, b"")
+        state = governance_in(snapshot.state.rules)
         if state != self._governance_state:
-            self._governance_state, outcome = state, governance.decode(state)
+            self._governance_state = state
             digest = governance.in_force(self._parts.parameters, state).digest.hex()
-            if outcome.why:
-                log.warning("parameters_refused", why=outcome.why, in_force=digest)
+            if state.why:
+                log.warning("parameters_refused", why=state.why, in_force=digest)
             else:
                 log.info("parameters_in_force", digest=digest, view=snapshot.header.view)
 
@@ -122,8 +123,8 @@ class RiskReporter:
 
 def tick_of(network: NetworkSpec, initial: Parameters, snapshot: Snapshot) -> TickFile:
     """Return a derived snapshot as a tick file. `initial` are the network's first parameters."""
-    parameters = governance.in_force(initial, snapshot.state.rules.get(governance.STATE_KEY, b""))
-    board = breakers.decode(snapshot.state.rules["breakers"]).board
+    parameters = governance.in_force(initial, governance_in(snapshot.state.rules))
+    board = breakers_in(snapshot.state.rules).board
     usual_ages = {chain.id: usual_age_s(chain) for chain in network.chains if chain.ledger}
     book = snapshot.book
     return TickFile(parameters, book.marks, book.positions, board, usual_ages)

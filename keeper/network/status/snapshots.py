@@ -18,8 +18,8 @@ from keeper.network.status.pools import pool_statuses
 from keeper.network.status.quotes import ViewQuotes, ViewWithVotes
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.release import blocked_until
-from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.queries.account_basis import account_basis
 from keeper.snapshot.queries.account_cover import account_cover
@@ -187,7 +187,7 @@ class SnapshotRoutes:
         if self.sealed is None:
             return None
         network = self.setting.network
-        state = award_state.decode(self.sealed.state.rules.get("award", b"")).standby
+        state = auctions_in(self.sealed.state.rules).standby
         duties = [
             SealedDuty(
                 "0x" + order.hex(), "0x" + duty.keeper.hex(), duty.start, duty.end,

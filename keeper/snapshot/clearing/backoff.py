@@ -15,6 +15,8 @@ from keeper.common.hashing import keccak
 from keeper.common.storage.codec import Codec, Inline
 from keeper.contracts.records.vault import WithdrawRequest
 
+RELEASE_STATE = "release"
+"""Key of the backoffs in the agreed state. They are the state of the rule for releases."""
 ID_BYTES = 16
 MAX_DOUBLINGS = 7
 MAX_TRACKED = 2_048
@@ -49,3 +51,8 @@ def encode(backoffs: Backoffs, open_ids: Iterable[bytes]) -> bytes:
 def decode(state: bytes) -> dict[bytes, tuple[int, int]]:
     """Decode the output of `encode`."""
     return dict(_CODEC.decode(state))
+
+
+def backoffs_in(states: Mapping[str, bytes]) -> Backoffs:
+    """Return the backoffs among a snapshot's rule states."""
+    return decode(states.get(RELEASE_STATE, b""))

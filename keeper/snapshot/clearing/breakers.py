@@ -53,6 +53,8 @@ from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
+BREAKER_STATE = "breakers"
+"""The rule's key in the agreed state."""
 MAX_PER_VIEW = 64
 DELIVERY_BLOCKS = 40
 """Time to deliver a change, on the contracts' clock, which counts seconds or, in their first
@@ -68,7 +70,7 @@ KEPT_CUTS = 32
 class BreakerRule(DecisionRule):
     """Trips and resets breakers. `BreakerLevel.CLOSED` means that an action is unrestricted."""
 
-    name: str = "breakers"
+    name: str = BREAKER_STATE
 
     def initial(self) -> bytes:
         """Return the state before the first view: no trip, no price."""
@@ -148,10 +150,15 @@ _CODEC = Codec[BreakerMemory](BreakerMemory)
 decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
+def breakers_in(states: Mapping[str, bytes]) -> BreakerMemory:
+    """Return the breakers' state among a snapshot's rule states."""
+    raw = states.get(BREAKER_STATE)
+    return decode(raw) if raw else BreakerMemory()
+
+
 def is_cursed(states: Mapping[str, bytes], chain: ChainId) -> bool:
     """Return whether a chain is cursed, given the rules' states after a view."""
-    state = states.get(BreakerRule().name)
-    trips = decode(state).board if state else ()
+    trips = breakers_in(states).board
     return any(trip.rule is TripRule.CURSE and trip.scope == chain_scope(chain) for trip in trips)
 
 

@@ -23,7 +23,7 @@ from keeper.chain.index.table import Table
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.records import perps, vault
-from keeper.contracts.records.positions import LEDGER_STATE, unsettled_market
+from keeper.contracts.records.positions import ledger_in, unsettled_market
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.holdings import LegSources, changed_accounts, recorded_legs
 
@@ -99,7 +99,7 @@ def clearing_sums(
             the next snapshot. They include the ledger of settled results.
         legs: the sums of an earlier call, which this one updates.
     """
-    sources = LegSources(dict(tables), rules.get(LEDGER_STATE, b""))
+    sources = LegSources(dict(tables), ledger_in(rules))
     # Book the transfers executed by the cut. Without the chains' times (`{}`), none expires.
     ledger = sources.losses.advance(tables, {})
     vault_totals: dict[tuple[ChainId, bytes], int] = {}

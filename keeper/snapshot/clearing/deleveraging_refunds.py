@@ -9,7 +9,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.awards import executions
 from keeper.contracts.records.ledger import Key
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.competition.state import decode
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import Context
 
 
@@ -18,7 +18,7 @@ def refund_entries(context: Context) -> Iterator[tuple[Key, int]]:
     executed = {decision.key for decision in context.executed if decision.kind == "Award"}
     if not executed:
         return
-    awards = decode(context.previous_states["award"]).awards
+    awards = auctions_in(context.previous_states).awards
     tasks = {at.task.id: at.task for at in awards if at.task.pool and at.task.id in executed}
     for spec, records in context.chains_at_cut() if tasks else ():
         for execution in executions(spec, records):

@@ -18,11 +18,11 @@ def with_paid_amounts(context: Context, ledger: LossLedger) -> LossLedger:
     """Return the ledger whose pending transfers settle the value of their payments."""
     if not any(spec.ledger for spec in context.network.chains):
         return ledger
-    from keeper.snapshot.settlement.bitcoin import NAME, payments_of  # slow import
+    from keeper.snapshot.settlement.bitcoin import coin_payments_in  # slow import
 
     paid = {
         payment.leaf: payment.payout.value
-        for payments in payments_of(context.previous_states.get(NAME, b"")).values()
+        for payments in coin_payments_in(context.previous_states).values()
         for payment in payments
         if payment.payout
     }

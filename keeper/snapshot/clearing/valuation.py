@@ -14,10 +14,10 @@ from dataclasses import replace
 
 from keeper.common.storage.codec import Codec
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.records.ledger import Key, LossLedger, decode
+from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.positions import (
-    LEDGER_STATE,
     SystemAccount,
+    ledger_in,
     pool_account,
     system_account,
 )
@@ -72,7 +72,7 @@ def with_covers(context: Context) -> Context:
 
 def _covers(context: Context) -> Covers:
     network, book, holdings = context.network, context.book, holdings_at(context)
-    ledger = decode(context.previous_states.get(LEDGER_STATE, b""))
+    ledger = ledger_in(context.previous_states)
     bad_debt = sum(pool.bad_debt for pool in holdings.values())
     fund = max(0, book.equity(system_account(network, SystemAccount.INSURANCE)) or 0)
     covers = {}

@@ -56,14 +56,19 @@ _CODEC = Codec(GovernanceState, blank=GovernanceState())  # `blank` is encoded a
 decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
+def governance_in(states: Mapping[str, bytes]) -> GovernanceState:
+    """Return the outcome of proposals among a snapshot's rule states."""
+    return decode(states.get(STATE_KEY, b""))
+
+
 def advance(
-    state: bytes,
+    state: GovernanceState,
     network: NetworkSpec,
     tables: Mapping[ChainId, Table],
     now: int,
     initial: Parameters,
     carried: Collection[bytes],
-) -> bytes:
+) -> GovernanceState:
     """Return the state after the governor's newest proposal.
 
     Args:
@@ -78,25 +83,24 @@ def advance(
     if newest is None:
         return state
     proposed_at, raw = newest
-    before = decode(state)
     settled = digest_of_proposal(proposed_at, raw)
-    if not raw or settled == before.settled:
+    if not raw or settled == state.settled:
         return state
     current = in_force(initial, state)
     wait = wait_s(proposed_at, now, current.breakers)
     is_approved = settled in carried
     if wait is None:
         why = "it expired before it was agreed on" if is_approved else "no quorum approved it"
-        return replace(before, settled=settled, why=why).encode()
+        return replace(state, settled=settled, why=why)
     if wait or not is_approved:
         return state
     try:
         new = Parameters.decode(raw)
     except ValueError as error:
-        return replace(before, settled=settled, why=str(error)).encode()
+        return replace(state, settled=settled, why=str(error))
     if (refusal := refused_proposal(current, new)) is not None:
-        return replace(before, settled=settled, why=refusal).encode()
-    return replace(before, adopted=raw, settled=settled, why="").encode()
+        return replace(state, settled=settled, why=refusal)
+    return replace(state, adopted=raw, settled=settled, why="")
 
 
 def digest_of_proposal(at: int, raw: bytes) -> bytes:
@@ -117,15 +121,14 @@ def proposal(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> tuple[int
     return at, raw
 
 
-def in_force(initial: Parameters, state: bytes) -> Parameters:
+def in_force(initial: Parameters, state: GovernanceState) -> Parameters:
     """Return the parameters in force.
 
     Args:
         initial: the parameters in network.json.
         state: the snapshot's own governance state.
     """
-    adopted = decode(state).adopted
-    return _decoded(adopted) if adopted else initial
+    return _decoded(state.adopted) if state.adopted else initial
 
 
 @lru_cache(maxsize=8)
@@ -133,7 +136,6 @@ def _decoded(raw: bytes) -> Parameters:
     return Parameters.decode(raw)
 
 
-def digest_of(descriptor: bytes, state: bytes) -> bytes:
+def digest_of(descriptor: bytes, state: GovernanceState) -> bytes:
     """Return the header's parameter digest, from network.json's hash and the adopted set."""
-    adopted = decode(state).adopted
-    return keccak(descriptor + keccak(adopted)) if adopted else descriptor
+    return keccak(descriptor + keccak(state.adopted)) if state.adopted else descriptor

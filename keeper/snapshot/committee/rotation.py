@@ -109,14 +109,14 @@ def decode(state: bytes) -> Rotation | None:
     return _CODEC.decode(state) if state else None
 
 
-def rotation_of(agreed: SnapshotState) -> Rotation | None:
-    """Return the rotation state within an agreed state."""
-    return decode(agreed.rules.get(NAME, b""))
+def rotation_in(states: Mapping[str, bytes]) -> Rotation | None:
+    """Return the rotation among a snapshot's rule states, or None before the first view."""
+    return decode(states.get(NAME, b""))
 
 
 def is_closed(epoch: int, agreed: SnapshotState) -> bool:
     """Return whether this agreed state is the last of an epoch."""
-    state = rotation_of(agreed)
+    state = rotation_in(agreed.rules)
     return state is not None and state.closed and state.epoch == epoch
 
 

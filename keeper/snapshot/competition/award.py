@@ -43,6 +43,7 @@ from keeper.snapshot.competition.rounds import (
     required_reveals,
 )
 from keeper.snapshot.competition.state import (
+    AWARD_STATE,
     MAX_MERGED_CHARGES,
     AwardState,
     OpenAward,
@@ -81,7 +82,7 @@ def auction_parameters(parameters: Parameters) -> CompetitionParameters:
 class AwardRule(DecisionRule):
     """Runs the competition; its state is an `AwardState`."""
 
-    name: str = "award"
+    name: str = AWARD_STATE
 
     def initial(self) -> bytes:
         """Return the state before the first view."""

@@ -10,8 +10,9 @@ from datetime import UTC, datetime
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.committee import governance
+from keeper.snapshot.committee.governance import governance_in
 from keeper.snapshot.competition.missed_turns import unexpired_records
-from keeper.snapshot.competition.state import decode
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.state import SnapshotState
 
 
@@ -33,12 +34,11 @@ def cooldown_of(
     network: NetworkSpec, agreed: SnapshotState, keeper: bytes, now: int
 ) -> Cooldown | None:
     """Return the cooldown of an operator address at a time in Unix seconds, or None."""
-    state = agreed.rules.get("award", b"")  # the encoded auction state, with the missed turns
-    record = unexpired_records(decode(state).missed, now).get(keeper) if state else None
+    record = unexpired_records(auctions_in(agreed.rules).missed, now).get(keeper)
     if record is None:
         return None
     initial = Parameters.decode(network.parameters)
-    rules = governance.in_force(initial, agreed.rules.get(governance.STATE_KEY, b"")).competition
+    rules = governance.in_force(initial, governance_in(agreed.rules)).competition
     # Each repeated miss doubles the cooldown, at most `jail_after` times.
     until = record.cooldown_end(doublings=rules.jail_after)
     if now >= until:

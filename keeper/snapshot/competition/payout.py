@@ -30,6 +30,7 @@ from keeper.snapshot.bounds import Queues, shuffled
 from keeper.snapshot.clearing.balances import VaultBalance, available_balances
 from keeper.snapshot.clearing.outstanding import Holding, reserved_tokens
 from keeper.snapshot.competition.payout_state import (
+    PAYOUT_STATE,
     PayoutState,
     decode_payouts,
     entitlements,
@@ -54,12 +55,11 @@ RESERVED_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 4
 """The places of a chain's queue that rewards leave for traders' profits and losses."""
 
 
-def expected_shares(state: bytes, funds: RewardFunds) -> list[RewardShare]:
+def expected_shares(payouts: PayoutState, funds: RewardFunds) -> list[RewardShare]:
     """Return the shares that wait for a transfer, and those that a payout of the rest would add.
 
     No rule reads this estimate.
     """
-    payouts = decode_payouts(state)
     earnings = entitlements(payouts, payouts.track_records)
     kept, new = _divide_rest(funds, earnings, payouts.waiting)
     return [*kept, *new]
@@ -82,7 +82,7 @@ def _divide_rest(
 class PayoutRule(DecisionRule):
     """Pays the three pools."""
 
-    name: str = "payout"
+    name: str = PAYOUT_STATE
 
     def initial(self) -> bytes:
         """Return the state before the first view."""

@@ -18,6 +18,8 @@ from keeper.snapshot.competition.track_records import (
 )
 from keeper.snapshot.decisions import Context, Decision
 
+PAYOUT_STATE = "payout"
+"""Its key in the agreed state."""
 RESERVE_PERIODS = 7
 """The protocol account keeps this many times the last period's new refunds, by default a week's.
 Only auctions fund it, but members relay every day. It is well below the 20 refunds that a transfer
@@ -66,9 +68,13 @@ def decode_payouts(state: bytes) -> PayoutState:
     return _CODEC.decode(state) if state else PayoutState()
 
 
-def refunds_owed(state: bytes, keeper: bytes) -> int:
+def payouts_in(states: Mapping[str, bytes]) -> PayoutState:
+    """Return the payout rule's state among a snapshot's rule states."""
+    return decode_payouts(states.get(PAYOUT_STATE, b""))
+
+
+def refunds_owed(payouts: PayoutState, keeper: bytes) -> int:
     """Return the µUSD of a keeper's gas refunds that the rule's state has not decided to pay."""
-    payouts = decode_payouts(state)
     due = payouts.track_records.get(keeper, EMPTY_RECORD).gas
     return max(0, due - dict(payouts.refunded).get(keeper, 0))
 

@@ -23,6 +23,8 @@ from keeper.snapshot.competition.tasks.silent_feeds import LastRounds
 from keeper.snapshot.competition.tasks.task import AwardedRates, LiquidationTask
 from keeper.snapshot.older_venues.outvoted import AwardPrices
 
+AWARD_STATE = "award"
+"""Its key in the agreed state."""
 MAX_MERGED_CHARGES = 8_192
 """No penalty is dropped. While this many wait, twice the most duties, the rule awards no
 order or duty, since only those add a penalty for a further beneficiary."""
@@ -196,6 +198,7 @@ class AwardState:
 
 
 _CODEC = Codec[AwardState](AwardState)
+_NO_AUCTIONS = AwardState()
 _recent = deque[tuple[bytes, AwardState]](maxlen=8)
 """The states that were last encoded or decoded: those of open views and competing proposals."""
 
@@ -207,3 +210,9 @@ def decode(raw: bytes) -> AwardState:
         state = _CODEC.decode(raw)
         _recent.appendleft((raw, state))
     return state
+
+
+def auctions_in(states: Mapping[str, bytes]) -> AwardState:
+    """Return the auctions and awards among a snapshot's rule states."""
+    raw = states.get(AWARD_STATE)
+    return decode(raw) if raw else _NO_AUCTIONS

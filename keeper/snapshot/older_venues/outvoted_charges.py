@@ -11,7 +11,7 @@ from keeper.contracts.records.ledger import Key
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot import clock
 from keeper.snapshot.competition.open_awards import with_prices
-from keeper.snapshot.competition.state import OpenAward, decode
+from keeper.snapshot.competition.state import OpenAward, auctions_in
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.older_venues.outvoted import AwardPrices, advantage
 
@@ -62,7 +62,5 @@ def _is_far_off(context: Context, chain: ChainId, prices: AwardPrices) -> bool:
 
 
 def _outvoted_awards(context: Context) -> list[OpenAward]:
-    state = context.previous_states.get("award")
-    if not state:
-        return []
-    return [award for award in decode(state).awards if award.prices and award.prices.was_outvoted]
+    awards = auctions_in(context.previous_states).awards
+    return [award for award in awards if award.prices and award.prices.was_outvoted]

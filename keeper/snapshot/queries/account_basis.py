@@ -9,9 +9,9 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.records import escrow, perps
-from keeper.contracts.records.ledger import LossLedger, decode
+from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import Lender, PoolShares
-from keeper.contracts.records.positions import LEDGER_STATE, unsettled
+from keeper.contracts.records.positions import ledger_in, unsettled
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.bitcoin import stranded_balance
@@ -20,7 +20,7 @@ from keeper.snapshot.clearing.balances import available_balances
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.outstanding import reserved_tokens
 from keeper.snapshot.clearing.pools.lenders import Lenders
-from keeper.snapshot.competition import state as award_state
+from keeper.snapshot.competition.state import OpenAward, auctions_in
 from keeper.snapshot.competition.tasks.task import final_size
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.older_venues.outvoted import expected_advantage
@@ -58,7 +58,7 @@ def account_basis(
         memory: the outcomes of recent requests to pools.
         search: whether to find the servable amounts of open requests, which can take 50 ms.
     """
-    budget, ledger = Budget(context, context.outstanding), decode(states.get(LEDGER_STATE, b""))
+    budget, ledger = Budget(context, context.outstanding), ledger_in(states)
     cut = []
     loans = []
     limits = budget.limits.get(account, {})
@@ -100,7 +100,7 @@ def account_basis(
         loans=[loan.json() for loan in loans],
         requests=[request.json() for request in requests],
         coin_payments=[row.json() for row in coin_payments(context.network, states, account)],
-        charges=[row.json() for row in _charges(context, states.get("award", b""), account)],
+        charges=[row.json() for row in _charges(context, states, account)],
         flow_legs=[row.json() for row in _locked_trades(context).get(account, ())],
         funding=[row.json() for row in _funding_indices(context, account)],
     ).json()
@@ -114,15 +114,17 @@ def _funding_indices(context: Context, account: bytes) -> Iterator[FundingIndex]
             yield FundingIndex(leg.chain, symbol_text(leg.market), index)
 
 
-def _charges(context: Context, state: bytes, account: bytes) -> Iterator[AwardCharge]:
+def _charges(
+    context: Context, states: Mapping[str, bytes], account: bytes
+) -> Iterator[AwardCharge]:
     """Yield an account's open awards whose venue's feed was outvoted in its favour.
 
     An award that this view has seen executed is among them, because its debt reaches the legs only
     in the next view.
     """
     executed = {decision.leaf for decision in context.executed}
-    earlier = _awards(context.previous_states.get("award", b""))
-    for award in (*(award for award in earlier if award.leaf in executed), *_awards(state)):
+    earlier = _awards(context.previous_states)
+    for award in (*(award for award in earlier if award.leaf in executed), *_awards(states)):
         task, prices = award.task, award.prices
         if task.target.account == account and prices and prices.was_outvoted:
             yield AwardCharge(
@@ -136,8 +138,8 @@ def _charges(context: Context, state: bytes, account: bytes) -> Iterator[AwardCh
 
 
 @partial(memoize_by_identity, maxsize=2)
-def _awards(state: bytes) -> Sequence[award_state.OpenAward]:
-    return award_state.decode(state).awards if state else ()
+def _awards(states: Mapping[str, bytes]) -> Sequence[OpenAward]:
+    return auctions_in(states).awards
 
 
 @partial(memoize_by_identity, maxsize=1)
@@ -205,9 +207,9 @@ def coin_payments(
         return
     from keeper.chain.bitcoin.networks import NETWORKS  # slow imports, needed only with Bitcoin
     from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, fee_rates, spends
-    from keeper.snapshot.settlement.bitcoin import NAME, bump_after_blocks, payments_of
+    from keeper.snapshot.settlement.bitcoin import bump_after_blocks, coin_payments_in
 
-    for chain, payments in sorted(payments_of(states.get(NAME, b"")).items()):
+    for chain, payments in sorted(coin_payments_in(states).items()):
         spec = network.chain(chain)
         ledger = NETWORKS[spec.ledger]
         for payment in payments:

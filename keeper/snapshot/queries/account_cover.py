@@ -9,8 +9,7 @@ from keeper.common.formatting import chain_name, rate_text
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ppm_ceil, symbol_text
-from keeper.contracts.records import ledger
-from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.records.positions import ledger_in
 from keeper.margin.batch import leg_values
 from keeper.margin.book import Book
 from keeper.margin.borrowing import RISE_S
@@ -19,7 +18,7 @@ from keeper.margin.cover import CoverLevel, cover_text, deleveraging_queue, gain
 from keeper.margin.engine import Engine
 from keeper.margin.positions import Ints
 from keeper.snapshot.clearing.valuation import covers_in
-from keeper.snapshot.competition.state import decode
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.queries.objects import AccountCover, AccountPool, QueuePlace
 
 MIN_WARNED_RISE_PPM = 10_000
@@ -85,7 +84,7 @@ def _place(book: Book, account: bytes, leg: Leg) -> QueuePlace:
 def _rising_rates(states: Mapping[str, bytes], legs: Sequence[Leg]) -> Iterator[str]:
     """Yield a sentence for each pool at which the account's positions will pay more."""
     chains = {leg.chain for leg in legs if leg.size}
-    for chain, index in sorted(ledger.decode(states.get(LEDGER_STATE, b"")).borrowing.items()):
+    for chain, index in sorted(ledger_in(states).borrowing.items()):
         if chain in chains and index.target_ppm >= index.rate_ppm + MIN_WARNED_RISE_PPM:
             yield (
                 f"the pool on {chain_name(chain)} is nearly fully used, so its borrowing rate rises"
@@ -118,9 +117,7 @@ def _pool_warning(pool: AccountPool, places: Sequence[QueuePlace]) -> str:
 
 def _closes(states: Mapping[str, bytes], account: bytes, legs: Sequence[Leg]) -> Iterator[str]:
     """Yield a sentence for each deleveraging under way, and for each hedge that it has broken."""
-    if "award" not in states:
-        return
-    state = decode(states["award"])
+    state = auctions_in(states)
     for task in (*state.tasks, *(award.task for award in state.awards)):
         if task.pool and task.target.account == account:
             yield (

@@ -6,8 +6,7 @@ from keeper.common.amounts import truncated_dollars
 from keeper.common.formatting import chain_name
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId
-from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, pool_account
+from keeper.contracts.records.positions import ledger_in, pool_account
 from keeper.margin.batch import leg_values
 from keeper.margin.cover import is_notable
 from keeper.snapshot.clearing.balances import available_balances, min_transfer, paying_value
@@ -18,7 +17,7 @@ from keeper.snapshot.decisions import Context
 
 def token_warnings(context: Context, states: Mapping[str, bytes], account: bytes) -> Iterator[str]:
     """Yield a sentence for each loan and gain of an account that a pool's volatile tokens back."""
-    ledger = decode(states.get(LEDGER_STATE, b""))
+    ledger = ledger_in(states)
     paying = pool_payments(context.network, context.parameters, context.outstanding)
     for chain, cover in context.covers.items():
         held = volatile_values(context.network, context.parameters, context.book, paying, chain)

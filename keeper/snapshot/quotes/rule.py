@@ -55,12 +55,12 @@ class _Reported(NamedTuple):
 
 
 _CODEC = Codec[CacheItems[tuple[AgreedQuote, ...]]](CacheItems[tuple[AgreedQuote, ...]], blank=())
+_decode = lru_cache(maxsize=4)(_CODEC.decode)
 
 
-@lru_cache(maxsize=4)
-def quotes_in(state: bytes) -> tuple[AgreedQuote, ...]:
-    """Return the quotes of the rule's state, the oldest first."""
-    return _CODEC.decode(state)
+def quotes_in(states: Mapping[str, bytes]) -> tuple[AgreedQuote, ...]:
+    """Return the quotes among a snapshot's rule states, the oldest first."""
+    return _decode(states.get(STATE_KEY, b""))
 
 
 class RecentTrades:
@@ -96,7 +96,7 @@ class QuoteRule(DecisionRule):
         now_s = context.now_ms // 1000
         quotes = {
             quote.order: quote
-            for quote in quotes_in(state)
+            for quote in _decode(state)
             if DueTerms.decode(quote.order.terms).expiry >= now_s
         }
         # A member reports an order until it holds the votes of a view with its quote.

@@ -15,10 +15,10 @@ from typing import NamedTuple
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.settings.rules import MIN_CAPITAL_UUSD
-from keeper.snapshot import dust
 from keeper.snapshot.clearing.credit import credits_in_flight, is_answerable
 from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.dust import dust_filter_in
 from keeper.snapshot.reports.agreement import endangered, reported_chains
 from keeper.snapshot.reports.answers import deposits_in
 from keeper.snapshot.reports.events import RecentEvents, Stake
@@ -129,7 +129,7 @@ def stakes_in(snapshot: Snapshot) -> Stake:
 
 
 def _dust_amounts(setting: EpochSetting, snapshot: Snapshot) -> _DustAmounts:
-    by_asset = dust.decode(snapshot.state.rules.get(dust.STATE_KEY, b"")).tokens
+    by_asset = dust_filter_in(snapshot.state.rules).tokens
     return {
         spec.id: {token.address: by_asset.get(token.asset, 0) for token in spec.tokens}
         for spec in setting.network.chains

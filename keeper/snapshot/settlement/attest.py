@@ -31,7 +31,7 @@ from keeper.contracts.records.intents import OpenOrder
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import usable_chains
-from keeper.snapshot.competition import state as award_state
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.settlement import standby_claims
 from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderStage, fill_payee, order_book
@@ -78,8 +78,8 @@ def _due(context: Context, queues: Mapping[str, Queues]) -> Iterator[Decision]:
         largest = book.largest(status, context.prices, DUST_UUSD, unusable, full)
         waiting = (order for order in largest if _key(order) not in attested)
         yield from (_attestation(context, order) for order in islice(waiting, queues[kind].left))
-    if has_standby(context) and (auctions := context.previous_states.get("award")):
-        roster = award_state.decode(auctions).standby.roster
+    if has_standby(context):
+        roster = auctions_in(context.previous_states).standby.roster
         yield from standby_claims.standby_decisions(context, roster)
 
 
@@ -95,8 +95,9 @@ def _attestation(context: Context, order: OpenOrder) -> Decision:
         event = unfilled_event(order.id, order.data_hash)
         return _decision(context, order, settler, "Unfilled", event, (order.id,))
     rebate = 0
-    if pays_rebates(context, order) and (auctions := context.previous_states.get("award")):
-        rebate = award_state.decode(auctions).orders.rebate_from_input(order.id, order.input_amount)
+    if pays_rebates(context, order):
+        auctions = auctions_in(context.previous_states).orders
+        rebate = auctions.rebate_from_input(order.id, order.input_amount)
     event = filled_event(order.id, order.data_hash, payee, rebate)
     fields = (order.id, address(payee), rebate) if rebate else (order.id, address(payee))
     return _decision(context, order, settler, "Filled", event, fields)

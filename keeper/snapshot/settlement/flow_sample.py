@@ -24,6 +24,7 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot import dust
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.dust import dust_filter_in
 
 SAMPLE = 128
 """Legs per chain up to which all are read, and flows per chain that a sample has."""
@@ -106,7 +107,7 @@ def _open_legs(spec: ChainSpec, table: Table) -> Sequence[Piece]:
 
 
 def _minimums(context: Context, spec: ChainSpec) -> _Minimums:
-    least = dust.decode(context.previous_states.get(dust.STATE_KEY, b"")).tokens
+    least = dust_filter_in(context.previous_states).tokens
     return tuple((t.address, least[t.asset]) for t in spec.tokens if t.asset in least)
 
 

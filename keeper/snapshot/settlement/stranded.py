@@ -26,7 +26,11 @@ from keeper.snapshot.bitcoin import signable_amount, signing_keys
 from keeper.snapshot.decision_fields import payment_of
 from keeper.snapshot.decisions import Decision, Stranded
 from keeper.snapshot.outstanding import is_used
-from keeper.snapshot.settlement.bitcoin import NAME, is_minable, least_payout, payments_of
+from keeper.snapshot.settlement.bitcoin import (
+    coin_payments_in,
+    is_minable,
+    least_payout,
+)
 
 
 def find_stranded(
@@ -37,7 +41,7 @@ def find_stranded(
     in_flight: Sequence[Decision],
 ) -> Stranded:
     """Return what is stranded at a cut. `states` and `in_flight` are those of one snapshot."""
-    by_chain = payments_of(states.get(NAME, b""))
+    by_chain = coin_payments_in(states)
     ended, waiting, legs = list[Decision](), list[Decision](), list[tuple[bytes, Leg]]()
     for spec in network.chains:
         if not spec.ledger or (table := tables.get(spec.id)) is None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
 from keeper.network.status.bitcoin_checks import MOVE_S, coin_conditions
 from keeper.node.monitoring.conditions import alerts_of
-from keeper.snapshot.committee.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_in
 from tests.support.campaign.chains import HOUR, START
 from tests.support.campaign.invariants import require
 
@@ -47,7 +47,7 @@ def _pass_hours(run: Campaign, hours: int) -> None:
 
 def _alerts(run: Campaign) -> set[str]:
     """Return the kinds of alert that members derive from the newest view."""
-    rotation, cache = rotation_of(run.snapshot.state), run.snapshot.cache
+    rotation, cache = rotation_in(run.snapshot.state.rules), run.snapshot.cache
     assert rotation
     assert cache
     began_s = START + rotation.since * run.network.tick_ms // 1_000

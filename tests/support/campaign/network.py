@@ -36,7 +36,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing.breakers import decode
-from keeper.snapshot.committee.rotation import is_closed, rotation_of
+from keeper.snapshot.committee.rotation import is_closed, rotation_in
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_auctions
@@ -291,7 +291,7 @@ class ModelledNetwork(ABC):
         self.view_number += 1
         by_chain = {chain.spec.id: self._readings(at) for at, chain in enumerate(self.chains)}
         seen, feeds = newest_prices(by_chain), differing_feeds(self.network, by_chain)
-        named = self.council.named(self.network, rotation_of(self.snapshot.state), self.tick)
+        named = self.council.named(self.network, rotation_in(self.snapshot.state.rules), self.tick)
         commitments = (SeenCommitment(v.view, v.bidder, v.commitment) for v in self.vectors)
         bids = (tuple(sorted(commitments)), tuple(sorted(self.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named, feeds=feeds)
@@ -386,7 +386,7 @@ class ModelledNetwork(ABC):
 
     def _rotate(self) -> None:
         """Activate the next committee where its timelock is over, and begin its epoch."""
-        rotation = rotation_of(self.snapshot.state)
+        rotation = rotation_in(self.snapshot.state.rules)
         if rotation is None or not rotation.group_key:
             return
         seats = [member.address for member in rotation.selected]

@@ -132,8 +132,7 @@ def view_of(
     context = Context(
         network=NETWORK,
         parameters=parameters,
-        governance_state=b"",
-        block_rates=b"",
+        block_rates={},
         epoch=1,
         view=VIEW,
         tick=VIEW,

@@ -100,8 +100,7 @@ class Scene:
         context = Context(
             network=self.network,
             parameters=self.parameters,
-            governance_state=b"",
-            block_rates=b"",
+            block_rates={},
             epoch=1,
             view=0,
             tick=403,

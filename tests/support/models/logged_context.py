@@ -14,6 +14,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import standby
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records import bonds, escrow, intents, perps, vault
+from keeper.contracts.records.ledger import LossLedger
 from keeper.margin.book import Book
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.margin.engine import Engine
@@ -61,12 +62,11 @@ def context(
     }
     prices = priced() if prices is None else prices
     marks = marks_of(network, parameters.margin, prices, tables, cut, now * 1000)
-    legs, _ = legs_at(network, LegSources(tables, b""), None)
+    legs, _ = legs_at(network, LegSources(tables, LossLedger()), None)
     usual = Context(
         network=network,
         parameters=parameters,
-        governance_state=b"",
-        block_rates=block_rate.advance(b"", cut_at(dict.fromkeys(cut, NOW - BLOCK))),
+        block_rates=block_rate.advance({}, cut_at(dict.fromkeys(cut, NOW - BLOCK))),
         epoch=EPOCH,
         view=VIEW,
         tick=(now * 1000 - GENESIS_MS) // network.tick_ms,

@@ -21,7 +21,7 @@ def cut_at(number, timestamp):
 
 
 def context_after(*blocks, now_ms=0, generation=GENERATION_2):
-    rates = b""
+    rates = {}
     for block in blocks:
         rates = block_rate.advance(rates, cut_at(*block))
     return SimpleNamespace(

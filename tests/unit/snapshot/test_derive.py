@@ -120,9 +120,9 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     (change,) = env.view().decisions
     env.chains[B].elapse(change.expiry - env.chains[B].now + 1)
     assert change not in env.view().state.outstanding
-    assert forgery.unspent_leaves(env.snapshot.state.rules[forgery.UNSPENT_KEY]) == (change.leaf,)
+    assert forgery.unspent_in(env.snapshot.state.rules) == (change.leaf,)
     log_given(env, "Breaker", change.leaf if honest else b"\1" * 32)
-    assert rotation.rotation_of(env.view().state).stolen == (() if honest else (1,))
+    assert rotation.rotation_in(env.view().state.rules).stolen == (() if honest else (1,))
 
 
 def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal(env):

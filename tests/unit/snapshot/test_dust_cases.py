@@ -79,14 +79,14 @@ def test_a_small_account_has_fewer_than_50_thresholds_and_no_result(legs, is_kep
 def test_a_threshold_is_set_again_when_the_price_has_halved_or_doubled(before, after):
     scene = Scene()
     scene.price(WBTC, 30_000 * E8)
-    tokens = advance(DustFilter({WBTC: before}, 0).encode(), FLAT, scene.prices).tokens
+    tokens = advance(DustFilter({WBTC: before}, 0), FLAT, scene.prices).tokens
     assert tokens == {USDC: USD, WETH: ETHER // 2_000, WBTC: after}
 
 
 def test_a_profit_is_dust_below_the_highest_minimum_of_a_chain():
     scene = Scene()
     scene.tune_chain(transfer_minimum=USD)
-    assert advance(b"", scene.parameters, {}) == DustFilter({}, 10_000, USD, False)
+    assert advance(DustFilter({}, 0), scene.parameters, {}) == DustFilter({}, 10_000, USD, False)
 
 
 @pytest.mark.parametrize(("count", "omits"), [(63, False), (64, False), (65, True)])

@@ -9,7 +9,7 @@ from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED_TOPIC
 from keeper.network.epoch.member import rules
 from keeper.snapshot import forgery
-from keeper.snapshot.committee.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_in
 from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.simulation.margin.breaker_model import BreakerEnv
 from tests.support.models.clearing import A, B, ClearingEnv, address, trader
@@ -28,8 +28,8 @@ def queued(leaf=1):
     return log(A, "Vault", (QUEUED_TOPIC, leaf, VICTIM), TOKEN, 70, NOW)
 
 
-def advance(*logs, blocked=None, legitimate=(), **options):
-    state = Forgery(recipients=blocked or {}).encode()
+def advance(*logs, blocked=None, legitimate=(), waiting=(), **options):
+    state = Forgery(recipients=blocked or {}, queued=waiting)
     return forgery.advance(state, CURRENT, context(*logs).tables, legitimate, NOW, **options)
 
 
@@ -101,28 +101,29 @@ def test_the_longest_blocks_keep_their_places(monkeypatch):
     ],
 )
 def test_a_queued_transfer_is_followed_until_it_is_paid_or_stopped(topic, leaf, waits, arrives):
-    state = advance(given(), queued(), given(3), queued_state=b"").encode_queued()
+    encoded = advance(given(), queued(), given(3)).encode_queued()
+    state = forgery.forgery_in({forgery.QUEUED_KEY: encoded})
     logs = queued(), log(A, "Vault", (topic, leaf))
-    found = advance(*logs, queued_state=state)
+    found = advance(*logs, waiting=state.queued)
     assert (found.queued, found.new_effects) == ((EFFECT,) * waits, (EFFECT,) * arrives)
     assert found.has_arrived(EFFECT, context(*logs).tables[A]) is arrives
-    assert forgery.advance(b"", CURRENT, {}, (), NOW, state).queued == (EFFECT,)
+    assert forgery.advance(state, CURRENT, {}, (), NOW).queued == (EFFECT,)
 
 
 def test_each_tokens_largest_queued_transfers_keep_their_places(monkeypatch):
     monkeypatch.setattr(forgery, "MAX_QUEUED", 3)
     transfers = [(TOKEN, 70), (TOKEN, 90), (TOKEN, 80), (USER, 1), (USER, 2)]
     logs = [given(leaf, *transfer) for leaf, transfer in enumerate(transfers)]
-    found = advance(*logs, *map(queued, range(5)), queued_state=b"")
+    found = advance(*logs, *map(queued, range(5)))
     assert [effect.amount for effect in found.queued] == [90, 2, 80]
 
 
 def test_the_newest_unspent_leaves_are_remembered_once(monkeypatch):
     monkeypatch.setattr(forgery, "MAX_UNSPENT", 3)
-    state = b""
+    states = {}
     for leaves in ([b"a", b"b", b"c"], [], [b"d", b"a"]):
-        state = forgery.with_unspent(state, leaves)
-    assert forgery.unspent_leaves(state) == (b"d", b"a", b"b")
+        states = {forgery.UNSPENT_KEY: forgery.with_unspent(states, leaves)}
+    assert forgery.unspent_in(states) == (b"d", b"a", b"b")
 
 
 @pytest.mark.parametrize(("contract", "stolen"), [("Intents", (1,)), ("Standby", ())])
@@ -132,7 +133,7 @@ def test_a_forgotten_leaf_that_needs_votes_revokes_no_key(contract, stolen):
     env.view()
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)", [b"\1" * 32, bytes(32)]
     env.chains[A].log(contract, *event, ["uint256"] * 4, 1, 0, 0, 0)
-    assert rotation_of(env.view().state).stolen == stolen
+    assert rotation_in(env.view().state.rules).stolen == stolen
 
 
 def test_a_leaf_that_a_cursed_chain_repeats_revokes_no_key():
@@ -144,4 +145,4 @@ def test_a_leaf_that_a_cursed_chain_repeats_revokes_no_key():
     env.forged, env.forgers = (), 0
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)", [b"\1" * 32, bytes(32)]
     env.chains[A].log("Intents", *event, ["uint256"] * 4, 1, 0, 0, 0)
-    assert rotation_of(env.view().state).stolen == ()
+    assert rotation_in(env.view().state.rules).stolen == ()

@@ -27,7 +27,7 @@ LIMIT = 2**127
 
 
 def sources(scene, **more):
-    return LegSources(scene.context().tables, scene.ledger.encode(), **more)
+    return LegSources(scene.context().tables, scene.ledger, **more)
 
 
 @pytest.mark.parametrize(
@@ -99,8 +99,8 @@ def test_the_ledger_the_releases_and_the_dust_filter_change_legs_too():
         ({"releases": {ALICE: [first]}}, set()),
         ({"releases": {ALICE: [first, second]}}, {ALICE}),
         ({"releases": {}}, {ALICE}),
-        ({"ledger": scene.ledger.book(((scene.key(BOB), 1),)).encode()}, {BOB}),
-        ({"ledger": replace(scene.ledger, default_market=ETH).encode()}, None),
+        ({"losses": scene.ledger.book(((scene.key(BOB), 1),))}, {BOB}),
+        ({"losses": replace(scene.ledger, default_market=ETH)}, None),
         ({"dust": DustFilter({}, 1)}, None),
     ):
         after = replace(before, **changes)

@@ -79,7 +79,12 @@ def test_governance_changes_the_list(old, new, why):
     tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}
     subject = governance.digest_of_proposal(0, listing(new).encode())
     state = governance.advance(
-        b"", network, tables, before.breakers.step_delay_s, before, [subject]
+        governance.GovernanceState(),
+        network,
+        tables,
+        before.breakers.step_delay_s,
+        before,
+        [subject],
     )
-    assert why in governance.decode(state).why
+    assert why in state.why
     assert parse(to_json(governance.in_force(before, state))) == listing(old if why else new)

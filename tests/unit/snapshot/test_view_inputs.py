@@ -263,7 +263,7 @@ def test_expired_leaves_that_contracts_still_accept_are_remembered(views):
     views.view([replace(decision(1, 1), kind="Stop"), decision(2, 1)])
     views.view()
     states = views.view().state.rules
-    assert forgery.unspent_leaves(states.get(forgery.UNSPENT_KEY, b"")) == (decision(1).leaf,)
+    assert forgery.unspent_in(states) == (decision(1).leaf,)
 
 
 def test_the_rules_run_once_in_a_view_whose_engines_agree():

@@ -35,9 +35,8 @@ from keeper.common.amounts import dollars, dollars_down, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
-from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import order_queues
-from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.records.positions import ledger_in
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
 from keeper.margin.cover import cover_text
 from keeper.settings.keys import address_of
@@ -122,7 +121,7 @@ def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
 
 def _pool_shares(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return an account's share of each liquidity pool and the part being withdrawn, in ppm."""
-    pools = decode(state.agreed.rules.get(LEDGER_STATE, b"")).pool_shares
+    pools = ledger_in(state.agreed.rules).pool_shares
     return [
         {
             "chain": chain,

@@ -59,7 +59,7 @@ from keeper.flows.terms import (
 )
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decision_fields import FlowOutcomeFields, fields_of
-from keeper.snapshot.flow_state import FlowState
+from keeper.snapshot.flow_state import flows_in
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.venue.flow_legs import pledge_or_lock, stage_of
 
@@ -180,9 +180,9 @@ def _print_flow(spec: NetworkSpec, flow: Flow, sent: list[str], as_json: bool) -
 
 def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
     """Return every flow in the contract records of the latest cut, sorted by id."""
-    # The rule "flow" stores the outcomes that keepers have decided. `tables` are each chain's
-    # latest contract events.
-    rows = {row.flow: row for row in FlowState.decode(state.agreed.rules["flow"]).rows}
+    # The rows are the outcomes that keepers have decided. `tables` are each chain's latest
+    # contract events.
+    rows = {row.flow: row for row in flows_in(state.agreed.rules).rows}
     flows: dict[bytes, dict[str, Any]] = {}
     for spec in state.spec.chains:
         records = state.tables.get(spec.id)

@@ -29,7 +29,7 @@ from keeper.network.duties.due_calls.call import (
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.flow_state import FLOW_STATE, FlowRow, FlowState
+from keeper.snapshot.flow_state import FlowRow, flows_in
 from keeper.snapshot.settlement.flow import COMMIT, MAX_FLOWS
 
 KEEP_S = 3_600
@@ -57,8 +57,7 @@ class DecidedFlows:
         self, setting: EpochSetting, snapshot: Snapshot, tables: Mapping[ChainId, Table]
     ) -> None:
         """Note the flows that a view has decided. The tables are at its cut or later."""
-        state = snapshot.state.rules.get(FLOW_STATE)
-        rows = {row.flow: row for row in FlowState.decode(state).rows} if state else {}
+        rows = {row.flow: row for row in flows_in(snapshot.state.rules).rows}
         now_ms = snapshot.header.tick * setting.network.tick_ms
         for flow, row in rows.items():
             known, _ = self._open.get(flow, ({}, []))

@@ -30,7 +30,7 @@ from keeper.network.duties.due_calls.call import (
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import legitimate_leaves
-from keeper.snapshot.committee.rotation import Rotation, rotation_of
+from keeper.snapshot.committee.rotation import Rotation, rotation_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
 MOVE_DELAY_S = 7 * TURN_S
@@ -55,7 +55,7 @@ def upkeep_calls(
     if block is None:
         return
     table, now = block.table, network.clock(block.number, block.timestamp)
-    rotation, committee = rotation_of(snapshot.state), spec.contract("Committee")
+    rotation, committee = rotation_in(snapshot.state.rules), spec.contract("Committee")
     if rotation and committee:
         epoch = rotation.epoch + 1
         change = None if installed(spec, table, epoch) else pending(spec, table, epoch)

@@ -31,7 +31,7 @@ from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR, REQUIREMENT
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.clearing import breakers
+from keeper.snapshot.clearing.breakers import breakers_in
 from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.venues.port import urgent_price
@@ -250,11 +250,8 @@ def desired_bids_of(
 
 
 def _breakers(snapshot: Snapshot) -> tuple[api.Breaker, ...]:
-    raw = snapshot.state.rules.get("breakers")
-    if raw is None:
-        return ()
     # The board lists the tripped breakers. `grades` holds the level of each restricted action.
-    board = breakers.decode(raw).board
+    board = breakers_in(snapshot.state.rules).board
     return tuple(
         api.Breaker(trip.scope, int(action), int(level))
         for trip in board

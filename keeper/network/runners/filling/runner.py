@@ -53,9 +53,10 @@ from keeper.network.runners.skips import RepeatedSkips
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.committee import governance
+from keeper.snapshot.committee.governance import governance_in
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAward, OrderTask
 from keeper.snapshot.competition.orders import TASK_VIEWS
-from keeper.snapshot.competition.state import decode
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import MAX_AMOUNT, Deliverable, deliverable_orders
 from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderStage
@@ -172,8 +173,7 @@ class Filler(PolicyLoop):
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the order auctions from a finalized snapshot, and schedule a round."""
-        state = snapshot.state.rules.get("award")
-        self._auctions = decode(state).orders if state else NO_ORDERS
+        self._auctions = auctions_in(snapshot.state.rules).orders
         own = (award for award in self._auctions.awards if award.keeper == self._bidder.address)
         self.deliveries.set_awards({award.task.order: award for award in own})
         self._final_at = trio.current_time()
@@ -371,9 +371,7 @@ class Filler(PolicyLoop):
         )
 
     def _parameters_at(self, snapshot: Snapshot) -> Parameters:
-        return governance.in_force(
-            self._parameters, snapshot.state.rules.get(governance.STATE_KEY, b"")
-        )
+        return governance.in_force(self._parameters, governance_in(snapshot.state.rules))
 
     async def _accept_if_fillable(self, bid: DesiredBid, accepted: list[DesiredBid]) -> None:
         """Add a bid to `accepted` unless the token would reject the delivery."""

@@ -31,8 +31,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.calls import step_call
 from keeper.contracts.port import Call as ContractCall
-from keeper.contracts.records import ledger
-from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.records.positions import ledger_in
 from keeper.network.objects import HedgedAsset, HedgeMarket, HedgeTrade, HedgingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
@@ -336,7 +335,7 @@ class Hedger(PolicyLoop):
 
 def _with_borrowing(venue: api.Venue, snapshot: Snapshot) -> api.Venue:
     """Add the daily borrowing rate, which is in the agreed state and in no contract."""
-    indices = ledger.decode(snapshot.state.rules.get(LEDGER_STATE, b"")).borrowing
+    indices = ledger_in(snapshot.state.rules).borrowing
     index = indices.get(ChainId(venue.chain))
     yearly_ppm = max(index.rate_ppm, index.target_ppm) if index else 0
     return msgspec.structs.replace(venue, borrowing_ppm=yearly_ppm // 365)

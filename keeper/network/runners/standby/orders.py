@@ -17,7 +17,7 @@ from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec, Token
 from keeper.snapshot.competition.duties import bond_covers
 from keeper.snapshot.competition.duty_state import DutyAward, StandbyState
-from keeper.snapshot.competition.state import decode
+from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.order_book import value_uusd
@@ -104,8 +104,7 @@ class KnownOrders:
         """Take the duties and the prices of a final snapshot."""
         self.prices = snapshot.state.prices
         self._cut_times = {block.chain: block.timestamp for block in snapshot.header.cut}
-        if encoded := snapshot.state.rules.get("award"):
-            self.state = decode(encoded).standby
+        self.state = auctions_in(snapshot.state.rules).standby
 
     def update(self) -> None:
         """Follow the newest final blocks. They advance without the committee."""

@@ -20,10 +20,10 @@ from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.ledger import LossLedger, decode
+from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.perps import CreditLimit
 from keeper.contracts.records.pool import PoolRequest, PoolShares
-from keeper.contracts.records.positions import LEDGER_STATE, pool_account
+from keeper.contracts.records.positions import ledger_in, pool_account
 from keeper.margin.cover import gap_risks, token_gap_ppm, total_risk
 from keeper.margin.token_risk import TokenRisk
 from keeper.settings.network import ChainSpec
@@ -40,7 +40,7 @@ from keeper.snapshot.clearing.pools.volatile_payments import Redemptions
 from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 from keeper.snapshot.dust import DUST_UUSD
-from keeper.snapshot.flow_state import FLOW_STATE, FlowState
+from keeper.snapshot.flow_state import flows_in
 
 LIFETIME_S = 3_600
 """Lifetime of a pool's credit. It can be long, because traders' credits expire within minutes of
@@ -174,7 +174,7 @@ def pool_room(context: Context, spec: ChainSpec) -> PoolRoom:
     """Return a pool's room before any of it is held for flows."""
     holdings, free = holdings_at(context)[spec.id], 0
     if not holdings.has_unpriced:
-        ledger = decode(context.previous_states.get(LEDGER_STATE, b""))
+        ledger = ledger_in(context.previous_states)
         ledger = ledger.advance(context.tables, context.clocks)
         low = pool_value(holdings, ledger, pool_account(context.network, spec.id)).low
         low -= stale_value(context, holdings.asset_values)
@@ -202,8 +202,7 @@ def _active_limit(context: Context, chain: ChainId, granted: Sequence[CreditLimi
 
 def _held_for_flows(context: Context, chain: ChainId) -> int:
     """Return the risk of the flows' openings, which the venue fills beyond the credit, µUSD."""
-    state = context.previous_states.get(FLOW_STATE)
-    openings = FlowState.decode(state).openings if state else ()
+    openings = flows_in(context.previous_states).openings
     return sum(one.risk for one in openings if one.chain == chain)
 
 

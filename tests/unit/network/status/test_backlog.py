@@ -143,7 +143,10 @@ def test_the_alert_names_a_chain_whose_blocks_are_too_slow_for_more_awards():
     network.settle_in()
     state, cut = network.snapshot.state, network.snapshot.cut[B]
     earlier = replace(cut, number=cut.number - 1_000, timestamp=cut.timestamp - 12_000)
-    rules = {**state.rules, block_rate.STATE_KEY: block_rate.advance(b"", {B: earlier})}
+    rules = {
+        **state.rules,
+        block_rate.STATE_KEY: block_rate.encode(block_rate.advance({}, {B: earlier})),
+    }
     network.snapshot = replace(network.snapshot, state=replace(state, rules=rules))
     network.fall()
     for _ in range(10):

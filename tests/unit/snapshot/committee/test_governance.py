@@ -10,9 +10,10 @@ from tests.support.models.logged_context import DAY, HOUR, NOW, PARAMETERS, cont
 from tests.support.models.orders import CURRENT
 
 CHANGED = tuned("competition", lock_minimum=11 * USD)
+NO_PROPOSAL = GovernanceState()
 
 
-def advance(raw, age=0, state=b"", is_approved=True):
+def advance(raw, age=0, state=NO_PROPOSAL, is_approved=True):
     carried = (governance.digest_of_proposal(NOW, raw),) if is_approved else ()
     event = log(A, "Breaker", [PROPOSED_TOPIC], abi_encode(["uint64", "bytes"], [NOW, raw]))
     return governance.advance(state, CURRENT, context(event).tables, NOW + age, PARAMETERS, carried)
@@ -30,7 +31,7 @@ def advance(raw, age=0, state=b"", is_approved=True):
 def test_a_proposal_is_adopted_in_the_six_hours_after_three_days(age, expected, is_refused):
     state = advance(CHANGED.encode(), age)
     assert governance.in_force(PARAMETERS, state) == expected
-    assert bool(governance.decode(state).why) is is_refused
+    assert bool(state.why) is is_refused
     assert (governance.digest_of(b"first", state) == b"first") == (expected == PARAMETERS)
 
 
@@ -40,16 +41,15 @@ def test_a_proposal_is_adopted_in_the_six_hours_after_three_days(age, expected, 
     ids=["junk", "more than a tenth"],
 )
 def test_a_refused_proposal_is_judged_once(raw):
-    state = advance(raw, 3 * DAY, GovernanceState(settled=b"\xff" * 32).encode())
-    after = governance.decode(state)
-    assert (after.adopted, bool(after.why)) == (b"", True)
+    state = advance(raw, 3 * DAY, GovernanceState(settled=b"\xff" * 32))
+    assert (state.adopted, bool(state.why)) == (b"", True)
     assert advance(raw, 9 * DAY, state) == state
-    assert governance.decode(advance(b"", 3 * DAY, state)).why == after.why
+    assert advance(b"", 3 * DAY, state).why == state.why
 
 
 def test_a_proposal_without_a_quorums_approval_waits_and_then_expires():
-    assert advance(CHANGED.encode(), 3 * DAY + 6 * HOUR, is_approved=False) == b""
-    after = governance.decode(advance(CHANGED.encode(), 4 * DAY, is_approved=False))
+    assert advance(CHANGED.encode(), 3 * DAY + 6 * HOUR, is_approved=False) == NO_PROPOSAL
+    after = advance(CHANGED.encode(), 4 * DAY, is_approved=False)
     assert (after.adopted, after.why) == (b"", "no quorum approved it")
 
 

@@ -132,7 +132,7 @@ def test_a_recovery_in_its_turn_or_a_stale_chain_excuses_a_winner(legs, age, fie
     ],
 )
 def test_a_chain_that_stalls_in_its_turn_excuses_a_winner(age, fields, liable):
-    rates = block_rate.advance(b"", view_of(cut=NOW - 100).cut)
+    rates = block_rate.advance({}, view_of(cut=NOW - 100).cut)
     previous = {B: replace(view_of(cut=NOW - 1).cut[B], timestamp=NOW - 20)}
     context = view_of(*UNHEALTHY, block_rates=rates, previous_cut=previous, **fields)
     assert follow(context, award_of(TASK, NOW - age))[0][0].liable is liable

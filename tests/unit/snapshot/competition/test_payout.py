@@ -11,7 +11,7 @@ from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.payout import PayoutRule
-from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
+from keeper.snapshot.competition.payout_state import PayoutState, decode_payouts, refunds_owed
 from keeper.snapshot.competition.track_records import add_executions
 from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.models.clearing import NETWORK, USD, A, B, ClearingEnv, fields
@@ -158,7 +158,7 @@ def test_members_are_refunded_for_decisions_that_arrived() -> None:
         env.bring(decision)
     env.view()
     state = env.snapshot.state.rules["payout"]
-    assert sum(refunds_owed(state, member) for member in env.addresses) == 3 * USD
+    assert sum(refunds_owed(decode_payouts(state), member) for member in env.addresses) == 3 * USD
 
 
 def test_a_standby_claim_is_refunded_no_more_than_a_fill_costs_on_the_cheapest_chain() -> None:

@@ -113,7 +113,7 @@ def test_gas_is_refunded_once_as_far_as_the_vaults_can_pay(refunded, balances, p
         refunded=earlier,
     )
     assert [amount for amount, _ in transfers] == paid
-    assert (refunds_owed(state.encode(), WINNER), refunds_owed(b"", WINNER)) == (owed, 0)
+    assert (refunds_owed(state, WINNER), refunds_owed(PayoutState(), WINNER)) == (owed, 0)
 
 
 def test_the_whole_consistency_pool_is_paid_by_executions_times_success_rate():
@@ -170,7 +170,7 @@ def test_a_keeper_without_weight_has_no_share():
 def test_one_view_makes_at_most_48_transfers_and_the_other_refunds_stay_owed():
     records = {account[:20]: TrackRecord(gas=10_000) for account in ACCOUNTS[:50]}
     state, _ = pay(funded(SystemAccount.PROTOCOL, {A: usd(1)}), track_records=records)
-    owed = sorted(refunds_owed(state.encode(), keeper) for keeper in records)
+    owed = sorted(refunds_owed(state, keeper) for keeper in records)
     assert owed == [0] * 48 + [10_000] * 2
 
 

@@ -260,7 +260,7 @@ def test_a_share_of_the_surplus_does_not_count_against_later_refunds():
     net.pay()
     assert net.got(KEEPERS[:2]) == [24 * USD, 23 * USD]
     later = replace(net.state, track_records={KEEPERS[0]: TrackRecord(gas=3 * USD)})
-    assert refunds_owed(later.encode(), KEEPERS[0]) == 2 * USD
+    assert refunds_owed(later, KEEPERS[0]) == 2 * USD
 
 
 def test_the_state_is_bounded():
@@ -299,4 +299,4 @@ def test_after_all_activity_no_share_that_is_worth_a_transfer_is_left(seed):
     for pool in POOLS:
         for chain, asset, dollar in dollars:
             assert net.held(pool, chain, token(chain, asset)) < size * dollar
-    assert all(refunds_owed(net.state.encode(), keeper) < 3 * USD for keeper in records)
+    assert all(refunds_owed(net.state, keeper) < 3 * USD for keeper in records)

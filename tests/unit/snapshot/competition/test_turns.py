@@ -113,7 +113,7 @@ def test_a_keeper_wins_48_awards_for_a_turn_of_four_blocks(network, turn, count,
     context, ranks = view_of(network=network), (RUNNER_UP, WINNER)
     earlier = replace(context.cut[B], number=NOW - 50, timestamp=NOW - 100)
     awards = [award_of(task_of(1), NOW + left - turn, exclusive=turn, ranks=ranks)] * count
-    held = HeldAwards(replace(context, block_rates=block_rate.advance(b"", {B: earlier})), awards)
+    held = HeldAwards(replace(context, block_rates=block_rate.advance({}, {B: earlier})), awards)
     assert [held.may_win(RUNNER_UP, chain, is_backed=True) for chain in (A, B)] == [
         True,
         not is_full,

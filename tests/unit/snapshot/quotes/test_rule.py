@@ -12,7 +12,7 @@ from keeper.contracts.quotes import QUOTE_S
 from keeper.margin.feeds import FeedGap
 from keeper.settings.parameters.change_limits import refused_change
 from keeper.settings.parameters.clearing import DEFAULT_DEPTH_UUSD, MarketDepth
-from keeper.snapshot.quotes.rule import MAX_PER_VIEW, quotes_in
+from keeper.snapshot.quotes.rule import MAX_PER_VIEW, STATE_KEY, quotes_in
 from tests.support.models.quotes import (
     E8,
     ETH_USD,
@@ -187,7 +187,7 @@ def test_a_full_view_quotes_the_largest_orders():
     halves = orders[::2], orders[1::2]
     quoted = model.view(START + 2, [model.body(half) for half in halves * 2])
     assert sorted(quoted) == orders[-MAX_PER_VIEW:]
-    assert len(quotes_in(model.state)) == MAX_PER_VIEW
+    assert len(quotes_in({STATE_KEY: model.state})) == MAX_PER_VIEW
 
 
 @pytest.mark.parametrize("change", [{"chain": CHAIN + 1}, {"market": symbol("OTHER")}])
