@@ -25,29 +25,21 @@ from keeper.common.reasons import Reason
 from keeper.contracts.leaves import seal_message
 from keeper.contracts.records.committee import Epoch
 from keeper.network.components import NodeComponents
-from keeper.network.duties.authorization import Authorizations
-from keeper.network.duties.awards import AwardRunner
-from keeper.network.duties.relayer import DecisionRelayer
 from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.derivation_thread import DerivationThread
 from keeper.network.epoch.final_state import FinalState, ViewGauges
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.registry import CommitteeRegistry
+from keeper.network.epoch.runners import build_runners
 from keeper.network.epoch.session import IndexTables, setting_of
 from keeper.network.objects import FollowerStatus, RunnersStatus
-from keeper.network.runners.auction.runner import AuctionRunner
-from keeper.network.runners.filling.wiring import build_filler, connect_routing
-from keeper.network.runners.routing.runner import build_routing_runner
-from keeper.network.runners.standby.wiring import add_standby
 from keeper.network.status.snapshots import SnapshotRoutes
-from keeper.node.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import voted_view
-from keeper.transactions.request import Mode
 from p2p.consensus.wal import StoreLog
 from p2p.frost.aggregate import Signature, verify_signature
 from p2p.frost.suite import TAPROOT_SUITE
@@ -99,41 +91,9 @@ class FollowerWork:
         self._catch_up = EpochCatchUp(
             committee, parts.p2p, registry.newest_committee, lambda: self.state.view, self._follow
         )
-        self.auction = AuctionRunner(
-            parts,
-            self.setting,
-            control_of(parts.store).configured_spec(config, "liquidation"),
-            config.native_token_markets,
-            Mode(config.mode_of("liquidation")),
-        )
-        build_filler(parts, config, self.setting, self.auction, member_index=None)
-        add_standby(parts, config, self.setting, self.auction, member_index=None)
-        self.routing = build_routing_runner(
-            parts, config, self.setting, self.auction.costs, LaneTraffic()
-        )
-        connect_routing(self.auction, self.routing, parts.standby)
-        authorizations = Authorizations(
-            parts.network, parts.archive, self._log, parts.watchers, parts.executor
-        )
-        self.decision_relayer = DecisionRelayer(
-            parts.network,
-            authorizations,
-            parts.executor,
-            None,
-            committee.size,
-            parts.metrics,
-            allowance=parts.standby.allowance,
-        )
-        self.award_runner = AwardRunner(
-            parts.network,
-            authorizations,
-            parts.executor,
-            parts.watchers,
-            parts.keys.address,
-            parts.metrics,
-            self.auction.on_award_run,
-            parts.recorder.on_award_mined,
-        )
+        runners = build_runners(parts, config, self.setting, None, LaneTraffic())
+        self.auction, self.routing = runners.auction, runners.routing
+        self.decision_relayer, self.award_runner = runners.decision_relayer, runners.award_runner
         self.auction.on_state = self.award_runner.on_state
 
     async def _compete(self) -> None:

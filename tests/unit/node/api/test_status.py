@@ -39,9 +39,7 @@ def test_a_follower_exports_its_final_and_sealed_views(monkeypatch: pytest.Monke
     gauges.final.set(3)  # from its epoch as a member
     for name in (
         *("TAPROOT_SUITE", "setting_of", "SnapshotRoutes", "SnapshotApplication", "StoreLog"),
-        *("EpochCatchUp", "AuctionRunner", "control_of", "build_filler", "add_standby"),
-        *("build_routing_runner", "connect_routing", "Authorizations", "DecisionRelayer"),
-        "AwardRunner",
+        *("EpochCatchUp", "build_runners"),
     ):
         monkeypatch.setattr(follower, name, MagicMock())
     monkeypatch.setattr(follower, "FinalState", state := Mock(return_value=Mock(sealed_view=8)))
