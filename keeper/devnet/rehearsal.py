@@ -27,7 +27,7 @@ from keeper.devnet.nodes.clients import ChainClient
 from keeper.devnet.nodes.litecoind import CHAIN, LEDGER, Litecoind, run_litecoind
 from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.devnet.sizing import DevnetSize
-from keeper.network.deploy import network_plan
+from keeper.network.deploy import plan_template
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, Feed, Token
@@ -110,7 +110,7 @@ class Rehearsal:
 
     def write_files(self, wait_s: int) -> None:
         """Write the plan, the keys and the shell variables into the folder."""
-        template = network_plan.template("mine", FIRST_CHAIN, list(self.urls.items()))
+        template = plan_template.template("mine", FIRST_CHAIN, list(self.urls.items()))
         (self.folder / PLAN).write_text(self.complete_plan(template, wait_s))
         self.write_keys(self.folder)
         variables = self.variables | {"KEEPER_PASSWORD": PASSWORD}

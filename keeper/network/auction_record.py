@@ -23,9 +23,9 @@ from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
 from keeper.snapshot.competition.missed_turns import keepers_in_cooldown
 from keeper.snapshot.competition.state import AwardState, auctions_in
 from keeper.snapshot.decision_fields import AwardFields, fields_of
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import Payload
 from keeper.snapshot.outstanding import is_new_award
+from keeper.snapshot.types import EpochSetting, Snapshot
 from policies.records.auction import AuctionBid, AuctionRecord, AuctionRules
 from policies.records.format import DUTIES, ORDERS
 

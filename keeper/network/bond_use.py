@@ -12,7 +12,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.waits import expected_waits
 from keeper.snapshot.competition.bond import free_bonds_in
 from keeper.snapshot.competition.state import auctions_in
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from policies import api
 
 HANDLING_S = 3

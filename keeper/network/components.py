@@ -22,7 +22,7 @@ from keeper.settings.sections import Quotes
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.breakers import is_cursed
 from keeper.snapshot.decisions import CutBlock
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.executor import Executor
 from p2p.consensus.voting import Evidence
 from p2p.port import Network

@@ -29,7 +29,7 @@ from keeper.network.books.service import Books, quoted_markets
 from keeper.network.components import NodeComponents
 from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher
-from keeper.network.epoch.committee_files import card_addresses
+from keeper.network.epoch.key_files import card_addresses
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.live.history import AuctionHistory
 from keeper.network.live.page import LivePage

@@ -20,8 +20,8 @@ from keeper.snapshot.application import decode_payload
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import decode_reveal
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import HEADER_CODEC
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.request import TaskOutcome
 from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
 from policies.records.format import KIND_OF_DESK, ORDERS, Entry, ReceiptEntry, Sealed, Sent

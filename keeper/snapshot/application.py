@@ -30,18 +30,10 @@ from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from keeper.snapshot.decisions import AttachedObservation, Decision
-from keeper.snapshot.derive import (
-    EpochSetting,
-    MissingInputs,
-    Snapshot,
-    Tables,
-    decision_leaves,
-    derive,
-    genesis,
-    payload_bytes,
-)
+from keeper.snapshot.derive import derive, genesis, payload_bytes
 from keeper.snapshot.header import PAYLOAD_CODEC, Payload, SnapshotHeader
 from keeper.snapshot.state import decode_state, has_hash
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot, Tables, decision_leaves
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation
 

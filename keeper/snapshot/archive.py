@@ -21,9 +21,9 @@ from keeper.common.storage.chunk_store import ChunkWriter, read_chunks
 from keeper.common.storage.store import Store
 from keeper.snapshot.archive_schema import SELECT_ROOTS, index_leaves, open_tables
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.header import DECISIONS_CODEC, HEADER_CODEC, SnapshotHeader
 from keeper.snapshot.state import SnapshotState, decode_state
+from keeper.snapshot.types import Snapshot
 
 _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FROM snapshots"
 

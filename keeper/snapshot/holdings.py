@@ -24,7 +24,7 @@ from keeper.contracts.records.positions import legs_by_account
 from keeper.margin.positions import Legs
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.outstanding import deduct_releases
-from keeper.snapshot.decisions import Decision
+from keeper.snapshot.decisions import Decision, Stranded
 from keeper.snapshot.dust import DustFilter
 
 LEG_EVENTS = frozenset({vault.BALANCE_TOPIC, perps.POSITION_TOPIC, perps.REALISED_TOPIC})
@@ -75,6 +75,21 @@ class LegSources:
     corrections: Legs = field(default_factory=dict)
     dust: DustFilter | None = None
     releases: Mapping[bytes, list[Decision]] = field(default_factory=dict)
+
+
+def stranded_at(
+    network: NetworkSpec,
+    tables: Mapping[ChainId, Table],
+    epoch: int,
+    states: Mapping[str, bytes],
+    in_flight: Sequence[Decision],
+) -> Stranded:
+    """Return the result of `find_stranded`. A network without Bitcoin does not load its code."""
+    if not network.has_bitcoin_chain:
+        return Stranded()
+    from keeper.snapshot.settlement.stranded import find_stranded  # slow import
+
+    return find_stranded(network, tables, epoch, states, in_flight)
 
 
 def legs_at(

@@ -17,7 +17,7 @@ from keeper.margin.audit.proof import SealedFact
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.decision_fields import QuoteFields, fields_of
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import decision_leaves
+from keeper.snapshot.types import decision_leaves
 from p2p.consensus.voting import FinalityArguments, finality_arguments
 from p2p.consensus.wal import VoteLog
 from p2p.frost.aggregate import Signature, verify_signature

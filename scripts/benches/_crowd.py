@@ -21,7 +21,8 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import MissingInputs, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import MissingInputs
 from policies import api
 from policies.liquidation import Liquidation
 from tests.support.models import clearing as model

@@ -22,7 +22,8 @@ from keeper.snapshot.committee.rotation import CommitteeRule, rotation_in
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
+from keeper.snapshot.derive import derive, genesis
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot
 from keeper.transactions.calls import contract_address
 from tests.support.contracts import (
     E8,

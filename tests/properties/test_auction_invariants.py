@@ -19,7 +19,8 @@ from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import MissingInputs, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import MissingInputs
 from tests.support.models.clearing import (
     E8,
     ETH,

@@ -14,8 +14,9 @@ from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.clearing import transfer
-from keeper.snapshot.derive import Snapshot, derive
+from keeper.snapshot.derive import derive
 from keeper.snapshot.state import decode_state
+from keeper.snapshot.types import Snapshot
 from tests.support.models.clearing import ETH, NETWORK, USD, A, B, ClearingEnv, address, trader
 
 ACCOUNTS = [trader(number) for number in range(1, 40)]

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from keeper.contracts.records.committee import FIRST_EPOCH, candidates, committee_of
 from keeper.network.epoch.ceremony import terms_of
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.snapshot.committee.rotation import CommitteeRule, Rotation, decode, next_members
+from keeper.snapshot.committee.rotation import CommitteeRule, Rotation, decode
+from keeper.snapshot.committee.selection import next_members
 from keeper.snapshot.forgery import Forgery
 from p2p.consensus.quorum import faults, quorum
 from p2p.types import Member

@@ -15,7 +15,7 @@ from keeper.common.storage.files import read_json, read_text
 from keeper.flows import plans
 from keeper.flows.standing import file as statements
 from keeper.margin.audit import dump, proof
-from keeper.network.deploy import network_plan
+from keeper.network.deploy import network_plan, plan_template
 from keeper.node import backup
 from keeper.route.files import read_graph
 from keeper.settings import config, network
@@ -99,7 +99,7 @@ READERS = {
     "network_plan": Reader(
         network_plan.read,
         _OURS,
-        (network_plan.template("a", 1, [(1, "http://127.0.0.1:1")]).encode(),),
+        (plan_template.template("a", 1, [(1, "http://127.0.0.1:1")]).encode(),),
     ),
     "flow_plan": Reader(lambda path: plans.read_planned(read_json(path), str(path)), _OURS),
     "tick": Reader(dump.read, _OURS),

@@ -22,8 +22,8 @@ from keeper.flows.certified_state import open_archive
 from keeper.settings import config
 from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.decisions import CutBlock
-from keeper.snapshot.derive import decision_leaves
 from keeper.snapshot.seals import seal_tuple
+from keeper.snapshot.types import decision_leaves
 from keeper.transactions.calls import BatchCall
 
 app = typer.Typer()

@@ -24,6 +24,7 @@ from keeper.network.deploy import (
     first_committee,
     network_plan,
     plan_capacity,
+    plan_template,
 )
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import NetworkPlan
@@ -85,7 +86,7 @@ def new(
         )
     except ValueError as error:
         raise ConfigError(str(error), where="--members") from error
-    text = network_plan.template(path.stem, hub or chains[0][0], chains, listed, empty=empty)
+    text = plan_template.template(path.stem, hub or chains[0][0], chains, listed, empty=empty)
     try:
         with open(path, "x", opener=partial(os.open, mode=0o600)) as file:
             file.write(text)  # endpoint URLs may contain API keys

@@ -33,7 +33,7 @@ from keeper.network.deploy.operator_ceremony import (
     CeremonyHome,
     ceremony_plan,
 )
-from keeper.network.epoch import committee_files
+from keeper.network.epoch import committee_files, key_files
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import config, network
 from p2p.frost import keyfile
@@ -107,7 +107,7 @@ def create(
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     member_cards = tuple(Card.load(path) for path in cards)
-    plan = ceremony_plan(spec, epoch, member_cards, committee_files.KeyFiles(settings.keys, epoch))
+    plan = ceremony_plan(spec, epoch, member_cards, key_files.KeyFiles(settings.keys, epoch))
     _write(out, plan.to_json())
     _show(plan, as_json)
 
@@ -193,7 +193,7 @@ def _confirmed(
 
 
 def _print_key(
-    title: str, plan: CeremonyPlan, files: committee_files.KeyFiles, share: KeyShare, as_json: bool
+    title: str, plan: CeremonyPlan, files: key_files.KeyFiles, share: KeyShare, as_json: bool
 ) -> None:
     value = {
         "epoch": plan.epoch,

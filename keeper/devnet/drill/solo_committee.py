@@ -20,7 +20,8 @@ from keeper.devnet.drill.forks import ChainForks
 from keeper.snapshot.competition.bids import Commit
 from keeper.snapshot.competition.state import AwardState, auctions_in
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot
 
 SIGNATURE = (1, 1, 1)
 """A placeholder signature, which the fork's committee contract accepts."""

@@ -22,7 +22,7 @@ from keeper.common.storage.files import read_text, replace_file
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts.releases import CURRENT_VERSION
-from keeper.network.deploy import plan_capacity, plan_parameters
+from keeper.network.deploy import plan_capacity, plan_faults
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import Deployer, deploy_chain, missing_calls
@@ -126,7 +126,7 @@ async def deploy(
         )
     # The parameters depend on measurements, and sent contracts contain some of them.
     parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
-    report(f"bond value: {plan_parameters.describe_bond_value(plan, timings, parameters)}")
+    report(f"bond value: {plan_faults.describe_bond_value(plan, timings, parameters)}")
     for label, text in plan_capacity.describe(plan, timings, parameters).items():
         report(f"{label}: {text}")
     begun = _Deployment(session, plan, timings, parameters, secret, started, progress)

@@ -16,7 +16,7 @@ from keeper.common.crypto.encrypted_file import KdfCost
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.storage.files import read_file, replace_file
 from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH, config_labels
-from keeper.network.epoch import committee_files
+from keeper.network.epoch import key_files
 from keeper.network.epoch.ceremony import GeneratedKey, key_of, supersedes
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.node.earlier_home import mark_imported
@@ -58,9 +58,9 @@ class CeremonyHome:
     def _password(self) -> bytes:
         return self.settings.password().encode()
 
-    def files(self, epoch: int) -> committee_files.KeyFiles:
+    def files(self, epoch: int) -> key_files.KeyFiles:
         """Return the files of an epoch's key."""
-        return committee_files.KeyFiles(self.settings.keys, epoch)
+        return key_files.KeyFiles(self.settings.keys, epoch)
 
     def read_plan(self, path: Path) -> CeremonyPlan:
         """Return a committee file.
@@ -94,7 +94,7 @@ class CeremonyHome:
 
     def require_newest(self, plan: CeremonyPlan) -> None:
         """Raise `ConfigError` if the home has the key of a later epoch."""
-        stored = committee_files.KeyFiles.all(self.settings.keys)
+        stored = key_files.KeyFiles.all(self.settings.keys)
         if plan.epoch < (newest := max((one.epoch for one in stored), default=0)):
             raise ConfigError(
                 f"the file is of epoch {plan.epoch}, but this home has a key of epoch {newest}",
@@ -176,7 +176,7 @@ class CeremonyHome:
         """Describe each share, and check it against its public record."""
         return [
             _row(files, keyfile.load_key_share(files.share, self._password), self.keys)
-            for files in committee_files.KeyFiles.all(self.settings.keys)
+            for files in key_files.KeyFiles.all(self.settings.keys)
         ]
 
     def recover(self, record: Path) -> str:
@@ -196,7 +196,7 @@ class CeremonyHome:
                 " keepers then fetch the record from it",
             ) from error
         files = self.files(recovery.terms.epoch)
-        if not any(committee_files.KeyFiles.all(self.settings.keys)):
+        if not any(key_files.KeyFiles.all(self.settings.keys)):
             mark_imported(self.settings.keys)
         if _is_superseded(files, (share, recovery), self.keys):
             files.replace(share, recovery, self._password, self._kdf_cost)
@@ -211,7 +211,7 @@ class CeremonyHome:
 
 
 def ceremony_plan(
-    spec: network.NetworkSpec, epoch: int, cards: tuple[Card, ...], files: committee_files.KeyFiles
+    spec: network.NetworkSpec, epoch: int, cards: tuple[Card, ...], files: key_files.KeyFiles
 ) -> CeremonyPlan:
     """Return an epoch's plan. If this home has that epoch's key, the plan keeps the key's label."""
 
@@ -226,7 +226,7 @@ def ceremony_plan(
     return next((plan for plan in plans if plan.config == record.terms.config), new)
 
 
-def _require_same_committee(plan: CeremonyPlan, files: committee_files.KeyFiles) -> None:
+def _require_same_committee(plan: CeremonyPlan, files: key_files.KeyFiles) -> None:
     """Refuse a resharing whose shares no keeper of the key's committee could use."""
     record = files.read_record()  # without one, the dealers refuse
     if record is None or (terms := record.terms).config == plan.config:
@@ -251,9 +251,7 @@ def _read_group_key(path: Path | None) -> GroupKey:
         raise ConfigError(f"not a group key: {error}", where=str(path)) from error
 
 
-def _row(
-    files: committee_files.KeyFiles, share: KeyShare, own_keys: keys.Keys
-) -> dict[str, object]:
+def _row(files: key_files.KeyFiles, share: KeyShare, own_keys: keys.Keys) -> dict[str, object]:
     group: GroupKey = share.group
     record_status = (
         f"absent: keeper network committee recover, with {files.record.name} of another member"
@@ -279,9 +277,7 @@ def _row(
     }
 
 
-def _is_superseded(
-    files: committee_files.KeyFiles, given: GeneratedKey, own_keys: keys.Keys
-) -> bool:
+def _is_superseded(files: key_files.KeyFiles, given: GeneratedKey, own_keys: keys.Keys) -> bool:
     """Return whether a home's share is of a given share's key, and of an earlier ceremony."""
     if (record := files.read_record()) is None:
         return False
@@ -291,7 +287,7 @@ def _is_superseded(
     return False
 
 
-def _has_other_key(files: committee_files.KeyFiles, share: KeyShare) -> bool:
+def _has_other_key(files: key_files.KeyFiles, share: KeyShare) -> bool:
     with suppress(ValueError):
         record = files.read_record()
         return record is not None and record.public_key() != share.group.verifying_key

@@ -4,11 +4,8 @@ import trio
 
 from keeper.common.errors import KeyFileError
 from keeper.network.epoch.ceremony import key_of
-from keeper.network.epoch.committee_files import (
-    LOST_IDENTITY_REMEDY,
-    KeyFiles,
-    epochs_without_backup,
-)
+from keeper.network.epoch.committee_files import LOST_IDENTITY_REMEDY
+from keeper.network.epoch.key_files import KeyFiles, epochs_without_backup
 from keeper.node.doctor.finding import ContractRead, Finding, failure, note, ok, warning
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys, identity_of

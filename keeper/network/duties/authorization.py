@@ -24,8 +24,8 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.committee.rotation import rotation_in
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView, SealedViews, voted_view
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SETTLEMENT_PROFILE
 from keeper.transactions.request import Status

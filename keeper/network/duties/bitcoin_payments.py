@@ -30,8 +30,8 @@ from keeper.common.timing.clock import CLOCK
 from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.bitcoin import coin_payments_in
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.frost.batch import BatchSigner, Effect, Refused, Send, Signed, SigningItem, SigningJob
 from p2p.frost.batch_messages import decode, encode

@@ -60,8 +60,8 @@ from keeper.network.duties.used_leaves import UsedLeaves
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SETTLEMENT_PROFILE
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest

@@ -24,7 +24,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.timing.clock import CLOCK
 from keeper.contracts.records.committee import Epoch, registered_committee
-from keeper.network.epoch.committee_files import KeyFiles
+from keeper.network.epoch.key_files import KeyFiles
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from keeper.snapshot.application import DerivationResult
-from keeper.snapshot.derive import MissingInputs
+from keeper.snapshot.types import MissingInputs
 
 MAX_ENTRIES = 8
 """The limit of stored results and of queued requests: one per view, plus competing proposals."""

@@ -26,8 +26,8 @@ from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.decisions import CutBlock
-from keeper.snapshot.derive import NO_BOOK, Snapshot
 from keeper.snapshot.state import OutdatedError
+from keeper.snapshot.types import NO_BOOK, Snapshot
 from p2p.consensus.application import Candidate
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Finalized

@@ -38,8 +38,8 @@ from keeper.settings.config import Config
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import voted_view
+from keeper.snapshot.types import Snapshot
 from p2p.consensus.wal import StoreLog
 from p2p.frost.aggregate import Signature, verify_signature
 from p2p.frost.suite import TAPROOT_SUITE

@@ -29,8 +29,8 @@ from keeper.contracts.records.vault import vaults
 from keeper.network.epoch.pending_keys import PendingKey, pending_keys
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot import forgery
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.forgery import BLOCK_RELEASES_S, RECOVERY_S, Forgery, SealEffect
+from keeper.snapshot.types import Snapshot
 
 MAX_LISTED = 200
 """The decisions that get a line each, payments first. An hour can have thousands of credits."""

@@ -44,8 +44,9 @@ from keeper.network.epoch.ceremony import (
     save_share,
     supersedes,
 )
-from keeper.network.epoch.committee_files import LOST_IDENTITY_REMEDY, KeyFiles
+from keeper.network.epoch.committee_files import LOST_IDENTITY_REMEDY
 from keeper.network.epoch.follower import FollowerWork
+from keeper.network.epoch.key_files import KeyFiles
 from keeper.network.epoch.member import MemberWork, rules
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.pending_keys import NamedKey

@@ -38,7 +38,7 @@ from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.objects import NextCommitteeStatus
 from keeper.snapshot.committee.rotation import rotation_in
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from p2p.consensus.journal import Journal
 from p2p.identity import peer_id_text
 from p2p.scoring import ACCEPT, Verdict

@@ -25,7 +25,7 @@ from keeper.contracts.records import bonds
 from keeper.contracts.records.committee import Epoch, registered_committee
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.ceremony import ask_record, is_of_committee, requested_epoch
-from keeper.network.epoch.committee_files import KeyFiles
+from keeper.network.epoch.key_files import KeyFiles
 from keeper.network.epoch.pending_keys import NamedKey, PendingKey, pending_keys
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.snapshot.committee.rotation import Rotation

@@ -31,8 +31,8 @@ from keeper.network.epoch.session import ConsensusSession
 from keeper.network.sync.newest_state import AdoptableState, NewestState, StateSurvey
 from keeper.node.backup_state import BackupState
 from keeper.snapshot.committee.rotation import rotation_in
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.state import OutdatedError
+from keeper.snapshot.types import Snapshot
 from p2p.consensus.recovery import SLOT_TICKS
 from p2p.consensus.wal import Final, StoreLog
 from p2p.identity import peer_id_text

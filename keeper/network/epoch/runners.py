@@ -14,7 +14,7 @@ from keeper.network.runners.routing.runner import RoutingRunner, build_routing_r
 from keeper.network.runners.standby.wiring import add_standby
 from keeper.node.policy_runtime.control import control_of
 from keeper.settings.config import Config
-from keeper.snapshot.derive import EpochSetting
+from keeper.snapshot.types import EpochSetting
 from keeper.transactions.request import Mode
 from p2p.consensus.wal import StoreLog
 

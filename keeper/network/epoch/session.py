@@ -37,8 +37,8 @@ from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import CutBlock, DecisionRule
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.outstanding import KINDS_NEEDING_VOTES
+from keeper.snapshot.types import EpochSetting, Snapshot
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
     Effect,

@@ -28,7 +28,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.committee.approvals import approvals_in
 from keeper.snapshot.committee.rotation import COIN_WAIT_S, Rotation, rotation_in
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_text
 from p2p.port import PeerView

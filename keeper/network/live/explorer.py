@@ -27,7 +27,7 @@ from keeper.network.status.accounts import NetworkAccounts
 from keeper.network.status.snapshots import MAX_ACCOUNTS_PER_OWNER
 from keeper.node.api.status import json_response
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.web.server import Response
 from policies.records.auction import AuctionRecord
 from policies.records.bid_steps import BidSteps

@@ -15,7 +15,7 @@ from keeper.network.status.accounts import leg_value
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decision_fields import AwardFields, TransferFields, fields_of
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 
 _MARK_FIELD = len(AwardFields._fields) + 2
 """From contract version 7 on, an award ends with its bonus, its position and its closing price."""

@@ -25,7 +25,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.committee import governance
 from keeper.snapshot.committee.governance import governance_in
 from keeper.snapshot.decision_fields import TransferFields, fields_of
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from policies.api import Kind
 from policies.records.income import IncomeEntry, IncomeKind
 

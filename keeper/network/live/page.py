@@ -30,7 +30,7 @@ from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
 from keeper.node.policy_runtime.control import control_of
 from keeper.snapshot.competition.state import auctions_in
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import account_of
 from keeper.web.assets import static_file_route

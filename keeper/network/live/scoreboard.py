@@ -48,7 +48,7 @@ from keeper.snapshot.competition.bids import MAX_PRICE
 from keeper.snapshot.competition.order_state import AwardOutcome, OrderAuctions
 from keeper.snapshot.competition.state import AwardState, auctions_in
 from keeper.snapshot.decisions import CutBlock
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from policies.api import Bond, Kind
 from policies.records.auction import AuctionRecord
 from policies.records.endings import AwardEnded

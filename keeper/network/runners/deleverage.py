@@ -31,7 +31,7 @@ from keeper.network.runners.skips import RepeatedSkips
 from keeper.network.runners.stored_orders import StoredOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import DELEVERAGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome

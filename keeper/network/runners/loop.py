@@ -18,7 +18,7 @@ from keeper.network.runners.context import NodeContext
 from keeper.node.policy_runtime.control import control_of
 from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.config import Config
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from policies.api import MarketView
 from policies.sandbox.host import Outcome
 

@@ -20,7 +20,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
 from keeper.network.runners.orders import POLL_S, wait_for_order
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import TransactionProfile
 from keeper.transactions.request import Status, TaskOutcome

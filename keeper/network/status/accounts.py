@@ -37,7 +37,7 @@ from keeper.node.monitoring.alerts import Urgency
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import RiskGroup
 from keeper.snapshot.competition.state import auctions_in
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 
 PRICE_FALLS_PPM = (100_000, 200_000, 300_000)
 NO_SAMPLE = -1

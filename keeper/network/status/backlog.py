@@ -40,7 +40,7 @@ from keeper.snapshot.competition.tasks.feed_checks import (
 )
 from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 MAX_WAIT_S = 60.0
 """An unhealthy account that still waits after this time is a backlog."""

@@ -22,7 +22,7 @@ from keeper.common.units import ChainId
 from keeper.network.status.vault_balances import VaultCheck
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.conservation import LegSums, clearing_sums, violations
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 
 log = structlog.get_logger(__name__)
 

@@ -7,7 +7,7 @@ from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.schedule import Schedule
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.contracts.records.committee import FIRST_EPOCH
-from keeper.network.epoch.committee_files import epochs_without_backup
+from keeper.network.epoch.key_files import epochs_without_backup
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.pending_keys import PendingKey
 from keeper.network.epoch.records import FIND_RECORD

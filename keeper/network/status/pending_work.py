@@ -17,9 +17,9 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.release import blocked_until, release_refusal
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.queries.outcomes import Refusal, blocked_text
 from keeper.snapshot.settlement.order_book import value_uusd
+from keeper.snapshot.types import Snapshot
 
 MAX_JUDGED = 256
 """The largest unanswered withdrawals whose reasons are computed. A view judges as many.

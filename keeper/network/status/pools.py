@@ -13,9 +13,9 @@ from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.pools.pool_value import pool_payments, volatile_values
 from keeper.snapshot.clearing.valuation import covers_in
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.queries.account_basis import lender_share
 from keeper.snapshot.queries.objects import PoolStatus
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 
 def pool_statuses(

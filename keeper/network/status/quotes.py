@@ -7,7 +7,6 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.quotes import DueTerms
 from keeper.network.duties.quotes.stakes import quoted_chains
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.queries.objects import AccountQuote, NetworkQuotes, QuotedMarket
 from keeper.snapshot.quotes.pricing import ViewPricing
 from keeper.snapshot.quotes.rule import (
@@ -17,6 +16,7 @@ from keeper.snapshot.quotes.rule import (
     quotes_in,
 )
 from keeper.snapshot.seals import SealedView, voted_quotes
+from keeper.snapshot.types import Snapshot
 
 ViewWithVotes = Callable[[bytes], SealedView | None]
 """Returns a view that decided a leaf, with the votes that finalized it."""

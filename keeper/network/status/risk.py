@@ -31,7 +31,7 @@ from keeper.snapshot.bitcoin import usual_age_s
 from keeper.snapshot.clearing.breakers import breakers_in
 from keeper.snapshot.committee import governance
 from keeper.snapshot.committee.governance import governance_in
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 
 log = structlog.get_logger(__name__)
 

@@ -20,7 +20,6 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.release import blocked_until
 from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.competition.state import auctions_in
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.queries.account_basis import account_basis
 from keeper.snapshot.queries.account_cover import account_cover
 from keeper.snapshot.queries.objects import (
@@ -38,6 +37,7 @@ from keeper.snapshot.queries.objects import (
 from keeper.snapshot.queries.outcomes import RecentOutcomes, RequestState, blocked_text
 from keeper.snapshot.queries.summary import account_of, prove_account, prove_decisions, prove_margin
 from keeper.snapshot.queries.token_warnings import token_warnings
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.snapshot.watch_tree import watched
 
 MAX_UNSEALED = 8

@@ -27,8 +27,8 @@ from keeper.network.epoch.state_transfer import (
 from keeper.network.sync.table_client import TIMEOUT_S
 from keeper.node.backup_state import BackupState
 from keeper.snapshot.application import decode_payload
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.state import decode_state, has_hash
+from keeper.snapshot.types import Snapshot
 from p2p.consensus.history import verify_history, without_certificates
 from p2p.consensus.signing import Ecdsa
 from p2p.port import Network, StreamProtocol

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from keeper.common.chains.finality import LOCAL_CHAINS, TESTNETS
 from keeper.common.units import ChainId, symbol_text
 from keeper.margin.feeds import feeds_by_asset
-from keeper.network.deploy import plan_parameters
+from keeper.network.deploy import plan_faults
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import NetworkPlan
@@ -79,8 +79,8 @@ def stated_risks(
     if not is_test_network(plan):
         yield from _weak_feeds(plan, parameters)
     warnings = (
-        plan_parameters.bond_value_warning(plan, timings),
-        plan_parameters.free_coins_warning(plan),
+        plan_faults.bond_value_warning(plan, timings),
+        plan_faults.free_coins_warning(plan),
     )
     yield from filter(None, warnings)
 

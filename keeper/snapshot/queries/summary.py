@@ -21,14 +21,10 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.tree import STATE_TYPE, WATCH_TYPE
 from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.clearing.outstanding import free_collateral
-from keeper.snapshot.derive import (
-    EpochSetting,
-    Snapshot,
-    decision_leaves,
-)
 from keeper.snapshot.header import HEADER_TYPE, header_values
 from keeper.snapshot.queries.objects import AccountLeg, MarginFigures, SealedAccount
 from keeper.snapshot.registry import build_tree
+from keeper.snapshot.types import EpochSetting, Snapshot, decision_leaves
 from keeper.snapshot.watch_tree import watch_tree
 
 

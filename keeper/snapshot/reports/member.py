@@ -17,7 +17,6 @@ from keeper.common.units import ChainId
 from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.clearing.credit import credits_in_flight, is_answerable
 from keeper.snapshot.decision_fields import AwardFields, fields_of
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.dust import dust_filter_in
 from keeper.snapshot.reports.agreement import endangered, reported_chains
 from keeper.snapshot.reports.answers import deposits_in
@@ -35,6 +34,7 @@ from keeper.snapshot.reports.facts import (
     SeenRequest,
     agreed_in,
 )
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 MAX_REPORT_BYTES, COMMITTEE_BYTES = 6 * 1024, 96 * 1024
 """The limits of one report, and of all members' together. They leave an observation room for bids,

@@ -24,9 +24,9 @@ from keeper.network.runners.filling.orders import needed_ms, orders_of
 from keeper.network.runners.filling.runner import TURN_MS, Filler
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 from keeper.snapshot.settlement.order_book import OrderStage, order_book
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome, TransactionRequest
 from keeper.transactions.reservations import Reservation, Reservations, TokenUse
 from policies import api

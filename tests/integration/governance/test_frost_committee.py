@@ -14,7 +14,7 @@ import pytest
 
 from keeper.cli.network.committee import app
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.network.epoch import committee_files
+from keeper.network.epoch import key_files
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import home, keys
 from p2p.frost import keyfile
@@ -212,9 +212,9 @@ def test_a_plan_must_match_its_hash(homes: list[Path], tmp_path: Path) -> None:
 
 
 def test_a_key_of_an_epoch_is_not_made_twice(tmp_path: Path) -> None:
-    files = committee_files.KeyFiles(tmp_path, 7)
+    files = key_files.KeyFiles(tmp_path, 7)
     files.require_absent()
     files.share.write_bytes(b"there")
     with pytest.raises(KeyFileError, match="key for that epoch"):
         files.require_absent()
-    assert list(committee_files.KeyFiles.all(tmp_path)) == [files]
+    assert list(key_files.KeyFiles.all(tmp_path)) == [files]

@@ -30,8 +30,9 @@ from keeper.settings.network import CONTRACTS, GENERATION_2, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import decision_leaves, genesis
+from keeper.snapshot.derive import genesis
 from keeper.snapshot.seals import SealedView
+from keeper.snapshot.types import decision_leaves
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole

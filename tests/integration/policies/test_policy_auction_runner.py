@@ -25,7 +25,8 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import decode_commit, decode_reveal
 from keeper.snapshot.competition.state import AwardState
-from keeper.snapshot.derive import EpochSetting, genesis
+from keeper.snapshot.derive import genesis
+from keeper.snapshot.types import EpochSetting
 from keeper.transactions.request import Mode
 from p2p.port import Topic
 from policies.records.auction import OwnBids

@@ -12,7 +12,7 @@ from keeper.contracts.port import Call
 from keeper.network.runners import orders
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.deleverage import DeleverageRunner
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.profiles import DELEVERAGE_PROFILE
 from keeper.transactions.request import Status, TaskOutcome
 from policies import api

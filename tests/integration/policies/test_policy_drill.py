@@ -23,7 +23,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.derive import EpochSetting, Snapshot, genesis
+from keeper.snapshot.derive import genesis
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import TaskOutcome, TransactionRequest
 from policies.sandbox.process import PolicySpec

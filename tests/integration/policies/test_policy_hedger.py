@@ -12,7 +12,7 @@ from keeper.network.runners import orders
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.hedging import runner
 from keeper.network.runners.hedging.runner import Hedger
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from policies import api
 from policies.sandbox.process import PolicySpec
 from tests.support.policies.network import ETH, HUB, PRICE, USD, VENUE

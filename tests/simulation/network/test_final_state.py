@@ -135,7 +135,7 @@ def test_a_state_of_a_later_release_is_refused(monkeypatch) -> None:
             network.set_roles(frozenset(peers), frozenset())
         giver, taker = Machine(networks[0], tuple), Machine(networks[1], lambda: [peers[0]])
         with monkeypatch.context() as later:
-            later.setattr("keeper.snapshot.derive.RULE_SET", RULE_SET + 1)
+            later.setattr("keeper.snapshot.preparation.RULE_SET", RULE_SET + 1)
             giver.agree(views=1, final=0)
             candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))
         assert isinstance(taker.application.validate(candidate), Wrong)

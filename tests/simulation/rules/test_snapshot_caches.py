@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from keeper.snapshot.derive import NO_BOOK, MissingInputs, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import NO_BOOK, MissingInputs
 from tests.properties import clearing_histories
 from tests.support.campaign import moves as campaign
 from tests.support.campaign import network as campaign_network

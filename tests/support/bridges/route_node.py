@@ -27,7 +27,8 @@ from keeper.settings import config, network
 from keeper.settings.keys import Keys
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.snapshot.derive import EpochSetting, genesis
+from keeper.snapshot.derive import genesis
+from keeper.snapshot.types import EpochSetting
 from policies.records.folder import RecordFolder
 from tests.support.bridges.hyperlane import KEYS
 from tests.support.bridges.node import executor_of, network_of, serve

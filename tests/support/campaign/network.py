@@ -41,12 +41,13 @@ from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
+from keeper.snapshot.derive import derive, genesis
 from keeper.snapshot.feed_prices import differing_feeds, newest_prices
 from keeper.snapshot.queries import account_requests
 from keeper.snapshot.queries.objects import AccountRequest
 from keeper.snapshot.queries.outcomes import RecentOutcomes
 from keeper.snapshot.reports.member import member_report
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign.bitcoin import Coins
 from tests.support.campaign.chains import START, Chain

@@ -25,9 +25,10 @@ from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decision_fields import CreditFields, fields_of
 from keeper.snapshot.decisions import AttachedObservation
-from keeper.snapshot.derive import MissingInputs, Snapshot, derive
+from keeper.snapshot.derive import derive
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.facts import NO_FACT, REPORT_CODEC, Fact, FactKind, MemberReport
+from keeper.snapshot.types import MissingInputs, Snapshot
 from tests.support.campaign.chains import FEEDS
 from tests.support.campaign.economy import (
     CHAINS,

@@ -18,7 +18,7 @@ from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import DueCallSender
 from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.network.objects import TriggerRow
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.profiles import UNPRICED_WEI
 from keeper.transactions.request import Mode, Status, TaskOutcome, TransactionRequest
 

@@ -40,7 +40,7 @@ from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import CutBlock, Decision
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.calls import BatchCall, MinedCall
 from p2p.consensus.application import Candidate, Proposed, Valid
 from p2p.consensus.signing import EcdsaSigner, sign_observation

@@ -12,7 +12,7 @@ from keeper.devnet import launch
 from keeper.devnet.cluster import KeeperProcess
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.committee.rotation import is_closed
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.ceremony import Ceremony

@@ -13,8 +13,8 @@ from keeper.devnet.feeds import Feeds
 from keeper.network.epoch.final_state import FinalState
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decision_fields import QuoteFields, fields_of
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.quotes.rule import QUOTE_KIND
+from keeper.snapshot.types import Snapshot
 from tests.support.floods.accounts import MARKET
 from tests.support.floods.order_floods import Orders
 from tests.support.scenarios.clusters import add_keeper, kill_all, start_all

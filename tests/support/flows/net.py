@@ -32,10 +32,11 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
+from keeper.snapshot.derive import derive, genesis
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
 from keeper.snapshot.state import SnapshotState
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -41,7 +41,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.application import STATES_KEPT
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from tests.support.campaign import abandoned_accounts
 from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, address, fields, trader
 from tests.support.models.orders import CURRENT, OUTSIDER, OrderEnv

@@ -38,8 +38,9 @@ from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
+from keeper.snapshot.derive import derive, genesis
 from keeper.snapshot.outstanding import KINDS_NEEDING_VOTES
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot
 
 A, B = ChainId(31501), ChainId(31502)
 USD = 10**6

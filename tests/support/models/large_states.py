@@ -14,9 +14,10 @@ from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.network.epoch.final_state import FinalState
 from keeper.snapshot.application import DerivationWorker, SnapshotApplication
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.derive import Snapshot, genesis, payload_bytes
+from keeper.snapshot.derive import genesis, payload_bytes
 from keeper.snapshot.registry import RegisteredAccount
 from keeper.snapshot.state import SnapshotState
+from keeper.snapshot.types import Snapshot
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of
 from p2p.port import Network

@@ -36,7 +36,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import MissingInputs, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import MissingInputs
 from policies import api
 from policies.liquidation import Liquidation
 from tests.support.models import clearing as model

@@ -16,7 +16,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Context, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import EpochSetting
+from keeper.snapshot.types import EpochSetting
 from p2p.consensus.application import Candidate, Proposed
 from p2p.types import SignedObservation
 

@@ -19,7 +19,8 @@ from keeper.devnet import previous_release
 from keeper.settings.network import GENERATION_1, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import AttachedObservation
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, Tables, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot, Tables
 from tests.support.pinned.replay import (
     CONTRACTS,
     Derivation,

@@ -20,9 +20,10 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.decisions import AttachedObservation, CutBlock
-from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, payload_bytes
+from keeper.snapshot.derive import derive, payload_bytes
 from keeper.snapshot.header import HEADER_CODEC
 from keeper.snapshot.state import decode_state
+from keeper.snapshot.types import EpochSetting, MissingInputs, Snapshot
 
 CONTRACTS = ("1", "2-3", "4", "5", "6", "7")
 """The contract versions that keepers serve. No rule can tell version 2 from version 3."""

@@ -19,7 +19,8 @@ from keeper.node.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
-from keeper.snapshot.derive import EpochSetting, genesis
+from keeper.snapshot.derive import genesis
+from keeper.snapshot.types import EpochSetting
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger

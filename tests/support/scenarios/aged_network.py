@@ -25,7 +25,8 @@ from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.settings import config
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.derive import decision_leaves, payload_bytes
+from keeper.snapshot.derive import payload_bytes
+from keeper.snapshot.types import decision_leaves
 from p2p.consensus.journal import Journal
 from p2p.consensus.signing import EcdsaSigner, vote_hash
 from p2p.consensus.voting import leader_of

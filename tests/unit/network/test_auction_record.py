@@ -4,7 +4,8 @@ import pytest
 
 from keeper.network.auction_record import SKIPPED_VIEWS, auctions_of
 from keeper.snapshot.competition.tasks.task import Target
-from keeper.snapshot.derive import Snapshot, payload_bytes
+from keeper.snapshot.derive import payload_bytes
+from keeper.snapshot.types import Snapshot
 from policies.records.auction import AuctionRecord, AuctionRules
 from policies.records.format import DUTIES, ORDERS
 from tests.support.models import orders as order_model

@@ -13,9 +13,10 @@ from keeper.common.reasons import Reason
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Snapshot, derive
+from keeper.snapshot.derive import derive
 from keeper.snapshot.header import PAYLOAD_CODEC
 from keeper.snapshot.state import decode_state
+from keeper.snapshot.types import Snapshot
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from tests.support.models.snapshots import (
     CHAIN,

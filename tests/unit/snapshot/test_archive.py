@@ -12,9 +12,9 @@ from keeper.common.storage.store import Store
 from keeper.contracts.leaves import seal_message
 from keeper.margin.audit.proof import dumps, fault, loads
 from keeper.snapshot.archive import HISTORY_VIEWS, Archive
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.queries.summary import account_of, prove_account, summary
 from keeper.snapshot.seals import is_sealed
+from keeper.snapshot.types import Snapshot
 from tests.support.models.snapshots import (
     NETWORK,
     EchoRule,

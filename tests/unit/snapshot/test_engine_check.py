@@ -7,7 +7,7 @@ import pytest
 from keeper.margin import numpy_engine
 from keeper.margin.columns import DIRECTION, EQUITY, HEALTH, LEG_VALUE
 from keeper.network.epoch.member import rules
-from keeper.snapshot.derive import NO_BOOK
+from keeper.snapshot.types import NO_BOOK
 from tests.support.models.clearing import ETH, USD, A, B, ClearingEnv, trader
 
 TRADERS = 20

@@ -18,10 +18,10 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState, decode_payouts
-from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.migration import migrate
 from keeper.snapshot.registry import RegisteredAccount, Registry
 from keeper.snapshot.state import EMPTY_STATE, RULE_SET_KEY
+from keeper.snapshot.types import NO_BOOK
 from p2p.consensus.application import Candidate, NotYet, Wrong
 from tests.support.bitcoin.model import COIN, CoinEnv
 from tests.support.models import snapshots

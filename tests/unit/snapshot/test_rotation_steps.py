@@ -12,7 +12,8 @@ from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED,
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.committee import rotation
 from keeper.snapshot.committee.approvals import Approvals
-from keeper.snapshot.committee.rotation import CommitteeRule, Rotation, next_members
+from keeper.snapshot.committee.rotation import CommitteeRule, Rotation
+from keeper.snapshot.committee.selection import next_members
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.forgery import Forgery, SealEffect
 from keeper.snapshot.state import EMPTY_STATE

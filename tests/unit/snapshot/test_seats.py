@@ -12,7 +12,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.committee import governance
-from keeper.snapshot.committee.rotation import next_members
+from keeper.snapshot.committee.selection import next_members
 from tests.properties.bonded_context import context
 
 FOUNDERS = tuple(bytes([number]) * 20 for number in range(1, 5))

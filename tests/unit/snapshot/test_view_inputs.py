@@ -24,10 +24,11 @@ from keeper.snapshot.decisions import (
     Decision,
     DecisionRule,
 )
-from keeper.snapshot.derive import MAX_DECISIONS, NO_BOOK, MissingInputs, derive, genesis
+from keeper.snapshot.derive import MAX_DECISIONS, derive, genesis
 from keeper.snapshot.header import Totals, cut_bytes
 from keeper.snapshot.outstanding import REPEAT_VIEWS
 from keeper.snapshot.state import has_hash
+from keeper.snapshot.types import NO_BOOK, MissingInputs
 from tests.support.models.snapshots import (
     CHAIN,
     FIRST_SPEC,

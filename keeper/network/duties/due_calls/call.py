@@ -8,7 +8,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.events import signed
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.profiles import (
     ACTIVATION_PROFILE,
     TRADE_PROFILE,

@@ -9,7 +9,7 @@ from keeper.contracts.records import perps
 from keeper.margin.columns import LEG_NOTIONAL
 from keeper.network.duties.due_calls.call import Check, DueCall, worth_gas_uusd
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 MARKETS_S = 60
 """The interval of `market_calls`, which reads all positions."""

@@ -28,9 +28,9 @@ from keeper.network.duties.due_calls.call import (
     worth_gas_uusd,
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.flow_state import FlowRow, flows_in
 from keeper.snapshot.settlement.flow import COMMIT, MAX_FLOWS
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 KEEP_S = 3_600
 """How long members try a flow's calls after every chain has its outcome in a final block."""

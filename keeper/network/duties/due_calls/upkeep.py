@@ -31,7 +31,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.committee.rotation import Rotation, rotation_in
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 MOVE_DELAY_S = 7 * TURN_S
 """The wait of a balance with a pending payment, enough for a sealed decision to arrive. Then the

@@ -25,7 +25,7 @@ from keeper.network.duties.due_calls.orders import (
 from keeper.network.duties.due_calls.triggers import fires_at_wrong_price, firings, has_near_trigger
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 MAX_UNPAID = 64
 """The unpaid queues that are listed at once. One poll simulates that many.

@@ -27,8 +27,8 @@ from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.duties.quotes.sender import QuoteSender
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_price, stake_uusd
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.quotes.pricing import QUOTED_AGES_S, MarketPricing, ViewPricing
+from keeper.snapshot.types import EpochSetting, Snapshot
 
 COMMITTEE_ORDERS = 256
 """The orders of all members' observations together: 30 kB, for which a proposal has room."""

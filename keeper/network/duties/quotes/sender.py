@@ -44,10 +44,10 @@ from keeper.network.duties.due_calls.venue import OVER_BUDGET, over_cap
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_uusd
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.quotes.pricing import ViewPricing
 from keeper.snapshot.quotes.rule import QUOTE_KIND
 from keeper.snapshot.seals import voted_quotes
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import TRADE_PROFILE, TransactionProfile
 from keeper.transactions.request import TaskOutcome

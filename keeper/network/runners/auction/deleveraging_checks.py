@@ -21,8 +21,8 @@ from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.tasks.task import LiquidationTask
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.older_venues.lagging_feeds import is_near
+from keeper.snapshot.types import Snapshot
 
 MIN_CLOSED_PPM = 990_000
 """After a smaller execution, the other side waits until a final block shows its size."""

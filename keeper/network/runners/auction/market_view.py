@@ -33,7 +33,7 @@ from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.breakers import breakers_in
 from keeper.snapshot.competition.tasks.task import LiquidationTask
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.venues.port import urgent_price
 from policies import api
 from policies.records.bid_steps import sent_bid

@@ -28,9 +28,9 @@ from keeper.network.runners.filling.orders import order_values
 from keeper.node.income.ledger import IncomeLedger
 from keeper.settings.network import NetworkSpec
 from keeper.settings.waits import expected_waits
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 from keeper.snapshot.settlement.order_book import DUST_UUSD, value_uusd
+from keeper.snapshot.types import Snapshot
 from policies.records.income import IncomeKind
 
 log = structlog.get_logger(__name__)

@@ -16,8 +16,8 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.events import WORD_BYTES, address
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import MAX_AMOUNT, Deliverable
+from keeper.snapshot.types import Snapshot
 
 FILLED_ALREADY = "filled already"
 """How the settler's reason for refusing a second fill ends."""

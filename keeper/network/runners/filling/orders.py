@@ -21,8 +21,8 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.order_state import OrderAuctions
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable
+from keeper.snapshot.types import Snapshot
 from policies import api
 from policies.records.income import IncomeEntry
 

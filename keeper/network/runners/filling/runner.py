@@ -57,9 +57,9 @@ from keeper.snapshot.committee.governance import governance_in
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAward, OrderTask
 from keeper.snapshot.competition.orders import TASK_VIEWS
 from keeper.snapshot.competition.state import auctions_in
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import MAX_AMOUNT, Deliverable, deliverable_orders
 from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderStage
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode
 from keeper.transactions.reservations import Reservation, TokenUse

@@ -14,7 +14,7 @@ from keeper.network.runners.loop import configured_policy
 from keeper.network.runners.routing.runner import RoutingRunner
 from keeper.network.runners.standby.service import StandbyService
 from keeper.settings.config import Config
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signing.accounts import account_of
 from policies import api

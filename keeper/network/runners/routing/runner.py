@@ -59,7 +59,7 @@ from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import RoutingLimits
 from keeper.settings.waits import expected_waits
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SHIPMENT_PROFILE
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome, TransactionRequest

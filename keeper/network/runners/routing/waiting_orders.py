@@ -16,9 +16,9 @@ from keeper.contracts import encode_call
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.filling.orders import orders_of
 from keeper.network.runners.filling.runner import MAX_ORDERS
-from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderStage
+from keeper.snapshot.types import EpochSetting, Snapshot
 from policies import api
 
 

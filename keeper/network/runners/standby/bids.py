@@ -37,7 +37,7 @@ from keeper.network.runners.standby.capacity import max_duties
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService, wide
 from keeper.snapshot.competition.duty_state import DutyTask
-from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.types import EpochSetting, Snapshot
 from keeper.transactions.reservations import DUTIES, Reservation, TokenUse
 from policies import api
 

@@ -19,9 +19,9 @@ from keeper.snapshot.competition.duties import bond_covers
 from keeper.snapshot.competition.duty_state import DutyAward, StandbyState
 from keeper.snapshot.competition.state import auctions_in
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.order_book import value_uusd
 from keeper.snapshot.settlement.standby_book import StandbyBook, StandbyStage
+from keeper.snapshot.types import Snapshot
 from keeper.venues.deployments import known_deployments, qualified_section_name, section_of
 from keeper.venues.loans.configured import Markets
 from keeper.venues.loans.market import LendingMarket

@@ -24,7 +24,7 @@ from keeper.node.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.duty_state import DutyAward, DutyResult, DutyTask
-from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode, TaskOutcome
 from keeper.transactions.reservations import Reservation, TokenUse

@@ -6,7 +6,7 @@ from keeper.network.runners.loop import configured_policy
 from keeper.network.runners.standby.bids import DutyBidder
 from keeper.network.runners.standby.service import KIND
 from keeper.settings.config import Config
-from keeper.snapshot.derive import EpochSetting
+from keeper.snapshot.types import EpochSetting
 from policies.records.format import DUTIES
 
 

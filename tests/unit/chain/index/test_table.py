@@ -25,7 +25,8 @@ from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.intents import CLOSED_TOPIC, OPEN_TOPIC
 from keeper.contracts.records.terminal_events import ENDED_TOPICS, HEADER_TOPICS
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.derive import MissingInputs, Snapshot, derive
+from keeper.snapshot.derive import derive
+from keeper.snapshot.types import MissingInputs, Snapshot
 from tests.properties import clearing_histories
 from tests.support.models.clearing import ClearingEnv, trader
 from tests.unit.chain.index.brief_start import start_briefly

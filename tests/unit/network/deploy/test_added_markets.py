@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.common.units import PPM, symbol
-from keeper.network.deploy import network_plan, plan_parameters
+from keeper.network.deploy import network_plan, plan_faults, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.verify.constructors import constructor_faults
 from keeper.settings.parameters import Parameters
@@ -29,7 +29,7 @@ def planned(folder, dollars, market="LINK-USD"):
 def test_an_added_market_can_be_deployed_with_a_low_leverage_at_any_price(tmp_path, dollars):
     plan, timings, parameters = planned(tmp_path, dollars)
     assert Parameters.decode(parameters.encode()) == parameters
-    assert not list(plan_parameters.faults(plan, timings, parameters))
+    assert not list(plan_faults.faults(plan, timings, parameters))
     assert not list(constructor_faults(plan.chains[1], timings[VENUE], parameters))
     prices = {LINK: timings[VENUE].prices_e8[FEED]}
     leverage_ppm = max_leverage_ppm(parameters, prices, VENUE, LINK, age_s=0, fee_ppm=0)
@@ -49,5 +49,5 @@ def test_it_verifies_after_a_price_move_but_not_with_far_lower_margins(tmp_path)
     [("LINK", 20, "named COIN-USD"), ("USD-USD", 1, "no market"), ("PEPE-USD", 1e-5, "a cent")],
 )
 def test_a_market_without_usable_terms_is_refused(tmp_path, market, dollars, fault):
-    (found,) = plan_parameters.faults(*planned(tmp_path, dollars, market))
+    (found,) = plan_faults.faults(*planned(tmp_path, dollars, market))
     assert fault in found

@@ -6,7 +6,7 @@ from eth_utils.address import is_checksum_address
 from keeper.bridges import known
 from keeper.chain.index.accounts import AccountIndex
 from keeper.common.errors import ConfigError
-from keeper.network.deploy import network_plan
+from keeper.network.deploy import network_plan, plan_template
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import MarketPlan
 from keeper.network.verify.feed_times import contradiction
@@ -17,7 +17,9 @@ MAIN, TESTNETS = [1, 8453, 42_161], [11_155_111, 84_532, 421_614]
 @pytest.mark.parametrize("chains", [MAIN, TESTNETS])
 def test_the_template_needs_no_edit_and_has_three_feeds_of_each_asset(tmp_path, chains):
     endpoints = [(chain, "http://127.0.0.1:1") for chain in chains]
-    (path := tmp_path / "mine.toml").write_text(network_plan.template("mine", chains[0], endpoints))
+    (path := tmp_path / "mine.toml").write_text(
+        plan_template.template("mine", chains[0], endpoints)
+    )
     for chain in network_plan.read(path).chains:
         assert [token.symbol for token in chain.tokens] == ["USDC", "WETH"]
         if chain.id == 42_161:
@@ -26,11 +28,11 @@ def test_the_template_needs_no_edit_and_has_three_feeds_of_each_asset(tmp_path, 
             assert [(one.heartbeat_s, one.threshold_ppm) for one in chain.markets] == [terms]
         assert len(chain.markets) == (chain.id != chains[0])
         assert any(chain.sequencer) == (chain.id in MAIN[1:])
-    assert "\nUSDC" not in network_plan.template("mine", chains[0], endpoints, empty=True)
+    assert "\nUSDC" not in plan_template.template("mine", chains[0], endpoints, empty=True)
 
 
 def test_a_row_that_repeats_a_known_one_names_the_option_without_them(tmp_path):
-    text = network_plan.template("mine", 1, [(chain, "http://127.0.0.1:1") for chain in MAIN])
+    text = plan_template.template("mine", 1, [(chain, "http://127.0.0.1:1") for chain in MAIN])
     (path := tmp_path / "mine.toml").write_text(text.replace("\nUSDC", "\nUSDC = 1\nUSDC", 1))
     with pytest.raises(ConfigError) as raised:
         network_plan.read(path)

@@ -6,7 +6,14 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan_parameters
+from keeper.network.deploy import (
+    ledger_plan,
+    network_plan,
+    plan_capacity,
+    plan_faults,
+    plan_parameters,
+    plan_template,
+)
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import Arguments, Delays
 from keeper.network.deploy.deployment import plan_digest
@@ -33,8 +40,8 @@ def planned(folder, hub, token, extra=""):
     numbers = plan_parameters.parameters(plan, timings)
     return (
         numbers.competition.bond_per_unit,
-        plan_parameters.describe_bond_value(plan, timings, numbers),
-        list(plan_parameters.faults(plan, timings, numbers)),
+        plan_faults.describe_bond_value(plan, timings, numbers),
+        list(plan_faults.faults(plan, timings, numbers)),
     )
 
 
@@ -62,9 +69,9 @@ def test_a_price_far_from_the_feed_is_a_warning(tmp_path, dollars, effect):
     planned(tmp_path, ETHEREUM, "WETH", f"native_usd = {dollars}")
     plan = network_plan.read(tmp_path / "plan")
     timing = BlockTiming(2_000, 60, prices_e8={FEED: 4_000 * 10**8})
-    text = plan_parameters.bond_value_warning(plan, {ETHEREUM: timing})
+    text = plan_faults.bond_value_warning(plan, {ETHEREUM: timing})
     assert f"are too {effect}." in text if effect else not text
-    assert not plan_parameters.bond_value_warning(plan, {ETHEREUM: BlockTiming(2_000, 60)})
+    assert not plan_faults.bond_value_warning(plan, {ETHEREUM: BlockTiming(2_000, 60)})
 
 
 def test_another_native_token_is_never_valued_as_ether(tmp_path):
@@ -119,7 +126,7 @@ def test_an_invalid_bitcoin_chain_is_named(tmp_path, ledger, extra, cause):
 def test_a_parameter_set_without_one_of_the_chains_is_a_fault(tmp_path):
     planned(tmp_path, ETHEREUM, "WETH")
     plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 60)}
-    faults = plan_parameters.faults(plan, timings, Parameters.devnet([POLYGON]))
+    faults = plan_faults.faults(plan, timings, Parameters.devnet([POLYGON]))
     assert "chain 1: the parameter set has no entry for it in margin.chains" in faults
 
 
@@ -128,7 +135,7 @@ def test_a_settlement_asset_that_is_no_dollar_token_is_a_fault(tmp_path):
     plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 60)}
     numbers = plan_parameters.parameters(plan, timings)
     clearing = replace(numbers.clearing, settlement_assets=(symbol("WETH"),))
-    (fault,) = plan_parameters.faults(plan, timings, replace(numbers, clearing=clearing))
+    (fault,) = plan_faults.faults(plan, timings, replace(numbers, clearing=clearing))
     assert "settlement asset WETH" in fault
 
 
@@ -146,7 +153,7 @@ def test_a_settlement_asset_with_another_underlying_is_judged_by_its_feed(
         underlyings=(*margin.underlyings, replace(margin.underlyings[-1], symbol=usdc)),
         assets=(replace(margin.asset_of[usdc], underlying=usdc),),
     )
-    found = plan_parameters.faults(plan, timings, replace(numbers, margin=margin))
+    found = plan_faults.faults(plan, timings, replace(numbers, margin=margin))
     assert ["settlement asset USDC" in fault for fault in found] == [True] * faults
 
 
@@ -167,7 +174,7 @@ def test_a_repeated_chain_or_token_is_refused(tmp_path, extra, cause):
 def test_a_time_limit_that_is_too_short_is_named_with_a_sufficient_value(tmp_path):
     planned(tmp_path, ETHEREUM, "WETH")
     plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 900)}
-    faults = plan_parameters.faults(plan, timings, Parameters.devnet([ETHEREUM]))
+    faults = plan_faults.faults(plan, timings, Parameters.devnet([ETHEREUM]))
     assert [fault.rpartition(": set ")[2] for fault in faults] == [
         "clearing.credit_blocks to 1920 or more",
         "clearing.release_blocks to 1920 or more",
@@ -198,7 +205,7 @@ def test_parameters_that_the_founder_chose_are_told_from_measured_ones(tmp_path)
 
 
 def test_a_chains_cap_on_standby_penalties_is_stated_in_dollars(tmp_path):
-    text = network_plan.template("mine", 1, [(1, "http://127.0.0.1:1")], empty=True)
+    text = plan_template.template("mine", 1, [(1, "http://127.0.0.1:1")], empty=True)
     text = text.replace("# USDC", "USDC").replace("0x…", f"0x{FEED.hex()}")
     (tmp_path / "plan").write_text(text.replace('# max_penalty = "200"', 'max_penalty = "250.5"'))
     assert network_plan.read(tmp_path / "plan").chains[0].max_penalty == 250_500_000
@@ -300,13 +307,13 @@ def test_venues_that_would_share_an_address_are_refused(tmp_path):
     twin = replace(plan.chains[1], id=10)
     for other, faults in ((twin, 1), (replace(twin, fill_fee=1), 0)):
         both = replace(plan, chains=(*plan.chains, other))
-        assert len(list(plan_parameters.equal_venues(both))) == faults
+        assert len(list(plan_faults.equal_venues(both))) == faults
 
 
 def test_free_coins_beside_a_public_chain_get_a_warning(tmp_path):
     signet = f'{MARKET}\n[chains.900]\nledger = "bitcoin-signet"\nfeed = "0x{FEED.hex()}"'
-    assert "are free" in plan_parameters.free_coins_warning(venue_plan(tmp_path, market=signet))
-    assert not plan_parameters.free_coins_warning(venue_plan(tmp_path))
+    assert "are free" in plan_faults.free_coins_warning(venue_plan(tmp_path, market=signet))
+    assert not plan_faults.free_coins_warning(venue_plan(tmp_path))
 
 
 def test_a_measured_parameter_that_differs_by_a_quarter_is_shown(tmp_path):

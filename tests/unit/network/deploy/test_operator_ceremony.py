@@ -6,7 +6,8 @@ import pytest
 
 from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH
 from keeper.network.deploy.operator_ceremony import ceremony_plan
-from keeper.network.epoch.committee_files import CeremonyPlan, KeyFiles
+from keeper.network.epoch.committee_files import CeremonyPlan
+from keeper.network.epoch.key_files import KeyFiles
 from tests.support.models.clearing import NETWORK
 
 FOUNDED_EARLIER = NETWORK.with_rule_set(3)

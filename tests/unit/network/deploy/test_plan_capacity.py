@@ -6,7 +6,13 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
-from keeper.network.deploy import network_plan, plan_capacity, plan_parameters
+from keeper.network.deploy import (
+    network_plan,
+    plan_capacity,
+    plan_faults,
+    plan_parameters,
+    plan_template,
+)
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify import plan as checks
@@ -26,7 +32,7 @@ RAISED = [
 @pytest.fixture
 def planned(tmp_path):
     def read(line="", chains=(ETHEREUM, BASE, ARBITRUM), **changes):
-        text = network_plan.template("mine", chains[0], [(chain, "/ipc") for chain in chains])
+        text = plan_template.template("mine", chains[0], [(chain, "/ipc") for chain in chains])
         (tmp_path / "mine.toml").write_text(text.replace("# liquidations_per_s = 30", line))
         plan = replace(network_plan.read(tmp_path / "mine.toml"), **changes)
         timings = {chain: BlockTiming(BLOCK_MS[chain], 960) for chain in chains}
@@ -116,7 +122,7 @@ async def test_verify_refuses_a_rate_only_before_deployment(planned, monkeypatch
             return "checked"
 
     monkeypatch.setattr(checks.block_timing, "measure", measure)
-    monkeypatch.setattr(plan_parameters, "faults", lambda *_: ())  # these timings have no prices
+    monkeypatch.setattr(plan_faults, "faults", lambda *_: ())  # these timings have no prices
     monkeypatch.setattr(checks, "constructor_faults", lambda *_: ())
     with pytest.raises(ConfigError, match="the venues allow 21"):
         await checks.check_plan(Session(), plan)

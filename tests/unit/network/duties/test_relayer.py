@@ -29,8 +29,9 @@ from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Snapshot, genesis
+from keeper.snapshot.derive import genesis
 from keeper.snapshot.seals import SealedView
+from keeper.snapshot.types import Snapshot
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Status, TaskOutcome, TransactionRequest

@@ -13,7 +13,7 @@ from keeper.common.timing.background import background_tasks
 from keeper.network.epoch.derivation_thread import MAX_ENTRIES, DerivationThread
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
-from keeper.snapshot.derive import MissingInputs
+from keeper.snapshot.types import MissingInputs
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from tests.support.models.snapshots import (
     CONFIG,

@@ -9,7 +9,7 @@ import trio
 
 from keeper.network.epoch import member
 from keeper.node.monitoring.restarts import RESTART_S, Restarter
-from keeper.snapshot.derive import NO_BOOK
+from keeper.snapshot.types import NO_BOOK
 from tests.support.models.clearing import ETH, UNIT, USD, A, B, ClearingEnv, trader
 
 

@@ -13,7 +13,7 @@ from keeper.common.storage.store import Store
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, Epoch, committee_of
 from keeper.network.duties.installed_keys import conflict_with_installed_key
 from keeper.network.epoch.ceremony import key_of, load_share, save_share
-from keeper.network.epoch.committee_files import KeyFiles, epochs_without_backup
+from keeper.network.epoch.key_files import KeyFiles, epochs_without_backup
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords

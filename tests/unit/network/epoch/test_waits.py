@@ -7,7 +7,8 @@ import pytest
 
 from keeper.network.epoch.waits import SeatWaits
 from keeper.snapshot.committee.approvals import STATE_KEY
-from keeper.snapshot.committee.rotation import NAME, Rotation, next_members
+from keeper.snapshot.committee.rotation import NAME, Rotation
+from keeper.snapshot.committee.selection import next_members
 from p2p.types import Member
 from tests.properties.bonded_context import SPEC, context, peer_of
 

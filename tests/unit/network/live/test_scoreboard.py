@@ -22,7 +22,8 @@ from keeper.node.api.status import json_response
 from keeper.node.income.ledger import IncomeLedger
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.tasks.task import Target
-from keeper.snapshot.derive import Snapshot, payload_bytes
+from keeper.snapshot.derive import payload_bytes
+from keeper.snapshot.types import Snapshot
 from tests.support.models.clearing import (
     BOND,
     ETH,

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.common.errors import ConfigError
-from keeper.network.deploy import network_plan
+from keeper.network.deploy import network_plan, plan_template
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify.keepers_api import API_ROW, api_rows
 from tests.support.manual import found_in
@@ -62,7 +62,7 @@ def test_the_manuals_proxy_publishes_every_route_that_the_client_asks():
 
 
 def test_a_plans_api_is_public_and_outside_its_digest(tmp_path):
-    text = network_plan.template("x", 1, [(1, "https://rpc.example")])
+    text = plan_template.template("x", 1, [(1, "https://rpc.example")])
 
     def read(api):
         (tmp_path / "x.toml").write_text(text.replace("# api =", f"api = {api}\n#"))

@@ -6,7 +6,7 @@ from keeper.chain.bitcoin import daemons
 from keeper.cli.common.loop import run_async
 from keeper.cli.network import app as network
 from keeper.common.errors import ConfigError
-from keeper.network.deploy import network_plan
+from keeper.network.deploy import network_plan, plan_template
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify.plan import check_pins
 from tests.support.bitcoin.daemon import daemon_at
@@ -21,7 +21,7 @@ def write_plan(tmp_path, monkeypatch):
     monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
 
     def write(pinned, rpc, ledger="bitcoin-regtest"):
-        text = network_plan.template("mine", 1, [(1, "http://127.0.0.1:1")], empty=True)
+        text = plan_template.template("mine", 1, [(1, "http://127.0.0.1:1")], empty=True)
         tokens = "[chains.1.tokens]\n"
         row = f'USDC = {{ address = "{ADDRESS}", feed = "{ADDRESS}" }}\n'
         pin = daemon.blocks[pinned][0].id[::-1].hex()

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.common.errors import ConfigError
-from keeper.network.deploy import network_plan, plan_parameters
+from keeper.network.deploy import network_plan, plan_parameters, plan_template
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.verify.risks import founding_risks, stated_risks
 from tests.support.shared_data import ROOT
@@ -16,7 +16,7 @@ TESTNETS = 11_155_111, 84_532
 
 
 def template(*chains):
-    return network_plan.template("mine", chains[0], [(chain, "/ipc") for chain in chains])
+    return plan_template.template("mine", chains[0], [(chain, "/ipc") for chain in chains])
 
 
 def risks(folder, text):

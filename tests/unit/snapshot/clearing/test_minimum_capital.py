@@ -10,8 +10,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.pools.pool_value import pool_holdings
 from keeper.snapshot.clearing.release import SMALL_SAMPLE, SMALL_SLOTS
-from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.dust import MAX_SMALL
+from keeper.snapshot.types import NO_BOOK
 from tests.support.models.clearing import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
 
 ALICE, BOB = trader(1), trader(2)

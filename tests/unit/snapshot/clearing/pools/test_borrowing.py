@@ -10,8 +10,8 @@ from keeper.network.status.pools import pool_status
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.pools import borrowing
-from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.queries.account_cover import account_cover
+from keeper.snapshot.types import NO_BOOK
 from tests.support.models.clearing import (
     E8,
     ETH,
