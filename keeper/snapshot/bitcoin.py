@@ -87,8 +87,11 @@ def stranded_balance(context: Context, spec: ChainSpec, account: bytes) -> int:
     if not spec.ledger or (table := context.tables.get(spec.id)) is None:
         return 0
     keys = signing_keys(context.network, context.tables, context.epoch, spec, table)
-    if keys is None:
-        return 0
+    return 0 if keys is None else stranded_amount(spec, table, keys, account)
+
+
+def stranded_amount(spec: ChainSpec, table: Table, keys: frozenset[bytes], account: bytes) -> int:
+    """Return the part of an account's balance that the coins under these keys cannot pay."""
     held = balance(spec, table, account, spec.tokens[0].address)
     return max(0, held - signable_amount(spec, table, keys, account))
 

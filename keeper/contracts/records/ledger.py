@@ -117,14 +117,17 @@ class LossLedger:
             _advanced.appendleft((self, key, dict(tables), after))
         if not clocks:
             return after
-        expired = {one.leaf for one in after.pending if clocks.get(one.chain, 0) > one.expiry}
-        return after.without(expired)
+        return after._without(lambda transfer: clocks.get(transfer.chain, 0) > transfer.expiry)
 
     def without(self, leaves: Container[bytes]) -> LossLedger:
         """Return the ledger without these pending transfers, whose amounts stay owed."""
-        ended = (transfer for transfer in self.pending if transfer.leaf in leaves)
-        pending = tuple([transfer for transfer in self.pending if transfer.leaf not in leaves])
-        return replace(self, pending=pending, owed_in_kind=self._owed_after(ended))
+        return self._without(lambda transfer: transfer.leaf in leaves)
+
+    def _without(self, has_ended: Callable[[PendingTransfer], bool]) -> LossLedger:
+        pending, ended = list[PendingTransfer](), list[PendingTransfer]()
+        for transfer in self.pending:
+            (ended if has_ended(transfer) else pending).append(transfer)
+        return replace(self, pending=tuple(pending), owed_in_kind=self._owed_after(ended))
 
     def _with_executions(self, tables: Tables) -> LossLedger:
         entries: list[tuple[Key, int]] = []

@@ -20,9 +20,8 @@ from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records.positions import pool_account
-from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot.bitcoin import signable_amount, signing_keys
+from keeper.snapshot.bitcoin import signable_amount, signing_keys, stranded_amount
 from keeper.snapshot.decision_fields import payment_of
 from keeper.snapshot.decisions import Decision, Stranded
 from keeper.snapshot.outstanding import is_used
@@ -91,7 +90,5 @@ def _corrections(
         if decision.kind == "Release" or decided.account in pools:
             paying[decided.account] += decided.amount
     for (account,), _ in table.records(spec.vault, COINS_TOPIC):
-        held = balance(spec, table, account, token.address)
-        lost = max(0, held - signable_amount(spec, table, keys, account))
-        if change := paying[account] - lost:
+        if change := paying[account] - stranded_amount(spec, table, keys, account):
             yield account, Leg(spec.id, spec.vault, token.asset, LegKind.COLLATERAL, change)
