@@ -29,7 +29,6 @@ class BreakerParameters:
             price drop, relative to the insurance fund. Less than `bad_debt_begin` µUSD never trips.
         step_ppm, step_delay_s, step_expiry_s: the maximum size, minimum delay and expiry of a
             parameter change.
-        slow_window_ppm: has no effect. It is a part of the stored encoding.
         slow_initial_ppm: the surcharge on a new credit, as a share of its limit, while position
             increases are throttled.
         hold_s: a price, block age, cascade or bridge exposure must be normal this long before its
@@ -57,7 +56,7 @@ class BreakerParameters:
     step_ppm: int
     step_delay_s: int
     step_expiry_s: int
-    slow_window_ppm: int
+    slow_window_ppm: int  # retired (json_format.py)
     slow_initial_ppm: int
     hold_s: int
     grace_s: int

@@ -28,9 +28,8 @@ class CompetitionParameters:
         jail_after: the maximum number of times that repeated misses double a keeper's cooldown,
             during which it is ranked behind the others.
         open_awards: the awards that one keeper may hold at once (snapshot/competition/turns.py).
-        recent_awards, share_ppm, rival_ppm: a keeper that won more than `share_ppm` of the last
-            `recent_awards` yields to the next bidder if that bid is within `rival_ppm` of its own.
-            The rules take `rival_ppm` as 0.
+        recent_awards, share_ppm: a keeper that won more than `share_ppm` of the last
+            `recent_awards` yields to a keeper with an equal bid.
         standing_health_ppm: keepers may bid in advance on accounts below this health factor.
         insurance_ppm, committee_ppm, consistency_ppm, protocol_ppm: the split of a task's price.
             The consistency pool rewards keepers that execute the awards they win.
@@ -55,7 +54,7 @@ class CompetitionParameters:
     open_awards: int
     recent_awards: int
     share_ppm: int
-    rival_ppm: int
+    rival_ppm: int  # retired (json_format.py)
     standing_health_ppm: int
     insurance_ppm: int
     committee_ppm: int

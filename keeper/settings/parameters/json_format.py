@@ -15,28 +15,47 @@ from typing import Any, get_args, get_type_hints
 from keeper.common.units import symbol, symbol_text
 from keeper.settings.parameters.parameter_set import Parameters, is_optional
 
+RETIRED = {"breakers": "slow_window_ppm", "competition": "rival_ppm"}
+"""Section → its field that is no parameter any more. Stored sets have it, and their digests cover
+it, so a set carries its value along. Users neither see nor choose it."""
+
 
 def to_json(value: Any) -> Any:
     """Return a value as dictionaries, lists, numbers and text."""
     if value is None:
         return None
     if dataclasses.is_dataclass(value):
-        return {
-            f.name: to_json(getattr(value, f.name)) for f in dataclasses.fields(value) if f.init
-        }
+        names = (f.name for f in dataclasses.fields(value) if f.init)
+        return {n: to_json(getattr(value, n)) for n in names if n not in RETIRED.values()}
     if isinstance(value, tuple):
         return [to_json(item) for item in value]
     return _symbol_or_hex(value) if isinstance(value, bytes) else int(value)
 
 
-def parse(value: Any) -> Parameters:
-    """Return the set that `to_json` wrote.
+def parse(value: Any, previous: Parameters | None = None) -> Parameters:
+    """Return the set that `to_json` of any release wrote.
+
+    Args:
+        value: the JSON. A retired field in it keeps its value, so the set keeps its digest.
+        previous: the set that this one replaces, which supplies the retired fields that are absent.
+            A new network takes them from the set "devnet".
 
     Raises:
         ValueError: a field is missing, unknown, of the wrong type, or invalid.
     """
-    parameters = _parse_as(Parameters, value, "parameters")
+    complete = _with_retired(value, previous or Parameters.devnet())
+    parameters = _parse_as(Parameters, complete, "parameters")
     return Parameters.decode(parameters.encode())
+
+
+def _with_retired(value: Any, previous: Parameters) -> Any:
+    if not isinstance(value, dict):
+        return value
+    return value | {
+        section: {name: getattr(getattr(previous, section), name)} | value[section]
+        for section, name in RETIRED.items()
+        if isinstance(value.get(section), dict)
+    }
 
 
 def differences(old: Any, new: Any, name: str = "") -> Iterator[tuple[str, Any, Any]]:

@@ -12,6 +12,7 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.json_format import RETIRED
 
 _CHAIN = ChainId(1)
 _MONEY = {
@@ -62,7 +63,7 @@ def _section(path: str, devnet: Sequence[Any], main: Sequence[Any]) -> Iterator[
         cells += ("<br>".join(_both(name, *pair) for name in names) for pair in pairs)
         yield f"| {' | '.join(cells)} | {meaning} |"
         left = [name for name in left if name not in names]
-    for name in (name for name in left if name not in ("symbol", "chain")):
+    for name in (name for name in left if name not in ("symbol", "chain", *RETIRED.values())):
         inner = [getattr(records[0], name) for records in (devnet, main)]
         inner = [value if isinstance(value, tuple) else (value,) for value in inner]
         assert is_dataclass(inner[0][0]), f"the docstring's Args do not explain {path}.{name}"

@@ -38,6 +38,25 @@ def test_a_set_round_trips_through_json() -> None:
     assert to_json(BASE)["margin"]["markets"][0]["symbol"] == "ETH-USD"
 
 
+EARLIER = replace(
+    BASE,
+    breakers=replace(BASE.breakers, slow_window_ppm=10**6),
+    competition=replace(BASE.competition, rival_ppm=45_000),
+)
+
+
+def test_a_stored_set_with_retired_fields_keeps_its_digest() -> None:
+    stored = to_json(EARLIER)
+    stored["breakers"]["slow_window_ppm"] = 10**6
+    stored["competition"]["rival_ppm"] = 45_000
+    assert parse(stored).digest == parse(stored, BASE).digest == EARLIER.digest != BASE.digest
+
+
+def test_a_proposal_carries_the_retired_fields_along() -> None:
+    assert to_json(EARLIER) == to_json(BASE)
+    assert parse(to_json(EARLIER), EARLIER) == EARLIER
+
+
 WRONG: list[tuple[Any, str]] = [
     ([], "missing or unknown"),
     ({}, "missing or unknown"),
