@@ -93,6 +93,12 @@ def pytest_sessionstart() -> None:
     gc.set_threshold(1_000_000)
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Leave the further seeds of a random test out wherever long tests are left out."""
+    if item.get_closest_marker("more_seeds"):
+        item.add_marker(pytest.mark.long)
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from visiting all modules and collected tests again and again."""
     gc.freeze()

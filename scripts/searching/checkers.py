@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from tests.support.faults.stories import PRODUCTS
 from tests.support.floods.bounds import FLOODED
 from tests.support.pairs.worlds import WORLDS
+from tests.support.shared_data import ROOT
 
 RULES = ("keeper/common", "keeper/contracts", "keeper/margin", "keeper/snapshot")
 NODE = (
@@ -66,6 +67,12 @@ def _flood(seed: int) -> str:
     return f"floods --part {_in_turn([*FLOODS, *lowered], seed)}"
 
 
+def _seeded_tests(seed: int) -> str:
+    tests = sorted((ROOT / "tests").rglob("test_*.py"))
+    files = [str(test.relative_to(ROOT)) for test in tests if "mark.more_seeds" in test.read_text()]
+    return f"seeded_tests --file {_in_turn(files, seed)}"
+
+
 CHECKERS = {
     "campaign": Checker(RULES, lambda seed: f"campaign --seeds {seed}"),
     "economy": Checker(RULES, lambda seed: f"campaign --part economy --seeds {seed}"),
@@ -80,6 +87,7 @@ CHECKERS = {
     "borrower-lives": Checker(STANDALONE, lambda seed: f"lives {_batch(seed, LIVES)}"),
     "hedger-lives": Checker(STANDALONE, lambda seed: f"hedge_orders {_batch(seed, LIVES)}"),
     "floods": Checker(NETWORK, _flood),
+    "seeded-tests": Checker((*RULES, "p2p"), _seeded_tests),
     "properties": Checker(RULES, lambda _: "campaign --part properties", is_fixed=True),
     "defaults": Checker(STANDALONE, lambda _: "defaults", is_fixed=True),
 }

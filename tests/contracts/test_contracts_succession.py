@@ -175,7 +175,7 @@ class History:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 6))]
+    "seed", [*range(3), *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(3, 6))]
 )
 def test_migration_preserves_all_balances_after_any_history(env: ContractEnv, seed: int) -> None:
     history, token = History(env, seed), env.at["DevToken"]

@@ -75,7 +75,7 @@ def test_an_exit_takes_only_funds_that_were_there_when_it_started(env: ContractE
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 3))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(1, 3))]
 )
 def test_outflow_in_any_period_is_bounded_by_the_limit_and_its_refill(
     env: ContractEnv, seed: int

@@ -102,7 +102,7 @@ def informed_advantage(seed: int) -> int:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 5))]
+    "seed", [*range(2), *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(2, 5))]
 )
 def test_knowing_unfinalized_pnl_gives_no_profit(seed: int) -> None:
     assert informed_advantage(seed) <= ROUNDING

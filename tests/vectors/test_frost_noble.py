@@ -21,7 +21,7 @@ pytestmark = pytest.mark.npm
 SESSIONS = [
     *((name, 200 if SUITES[name] is TAPROOT_SUITE else 40) for name in sorted(SUITES)),
     *(
-        pytest.param(name, 200, marks=pytest.mark.long)
+        pytest.param(name, 200, marks=pytest.mark.more_seeds)
         for name in sorted(SUITES)
         if SUITES[name] is not TAPROOT_SUITE
     ),

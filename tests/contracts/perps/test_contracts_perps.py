@@ -376,7 +376,7 @@ def test_the_crowded_side_pays_funding(env: ContractEnv) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 3))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(1, 3))]
 )
 def test_random_trading_matches_python_exactly_and_sums_to_zero(
     env: ContractEnv, seed: int

@@ -333,7 +333,7 @@ class Story:
             assert env.call("Perps", "at_risk").value == max(longs, -other) * 2_000 * PPM // E8 // 2
 
 
-@pytest.mark.parametrize("stories", [30, pytest.param(600, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stories", [30, pytest.param(600, marks=pytest.mark.more_seeds)])
 @pytest.mark.slow
 def test_one_call_ends_an_order_and_only_its_limit_or_a_silent_feed_cancels_it(env, venue, stories):
     """`at_risk` also counts the positions and the pending opening exactly, at every step."""

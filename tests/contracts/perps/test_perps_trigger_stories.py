@@ -184,7 +184,7 @@ class Story:
         self.venue.set_level(level, MARKETS[market])
 
 
-@pytest.mark.parametrize("stories", [25, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stories", [25, pytest.param(500, marks=pytest.mark.more_seeds)])
 @pytest.mark.slow
 def test_a_trigger_fills_at_most_once_and_only_reduces_its_own_position(env, stories):
     outcomes = Counter()

@@ -281,7 +281,7 @@ def test_a_thief_costs_at_most_the_signed_fees_and_slippage(deployment):
     assert len([order for order in outcomes if isinstance(order, int)]) >= 12, outcomes
 
 
-@pytest.mark.long
+@pytest.mark.more_seeds
 def test_a_thief_costs_no_more_in_a_long_campaign(deployment):
     outcomes = sum((Campaign(deployment, seed).run(500) for seed in range(1, 9)), Counter())
     print(outcomes)

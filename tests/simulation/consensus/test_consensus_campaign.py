@@ -18,7 +18,7 @@ from tests.support.consensus.cluster import Cluster, Keeper, NetworkFaults
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (range(12), pytest.param(range(12, 100), marks=pytest.mark.long))
+SEEDS = (range(12), pytest.param(range(12, 100), marks=pytest.mark.more_seeds))
 """12 seeds hold each combination of the faults in `storm`."""
 BEHAVIOURS: tuple[type[Keeper], ...] = (Equivocator, Twins, Silent, Late, Forger, Replayer)
 

@@ -48,7 +48,7 @@ class Slow(Keeper):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.long) for n in range(4, 12))]
+    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(4, 12))]
 )
 @pytest.mark.slow
 def test_views_progress_with_an_asynchronous_application(seed: int) -> None:

@@ -219,7 +219,7 @@ def test_seeded_incidents(seed: int) -> None:
 
 
 @pytest.mark.parametrize("first_seed", range(8, 308, 100))
-@pytest.mark.long
+@pytest.mark.more_seeds
 def test_a_hundred_further_incidents(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + 100):
         test_seeded_incidents(seed)

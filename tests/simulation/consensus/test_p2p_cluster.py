@@ -113,7 +113,7 @@ async def started(
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 3))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(1, 3))]
 )
 @pytest.mark.slow
 async def test_blocks_are_finalized_despite_loss_duplication_and_reordering(

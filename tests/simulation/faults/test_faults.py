@@ -73,7 +73,7 @@ def test_the_status_is_true_while_a_policy_fails_or_is_edited():
     assert harness("--story=policy", "--only=sweep", "--fault=policy-*", "--first=14")
 
 
-@pytest.mark.long
+@pytest.mark.more_seeds
 @pytest.mark.parametrize(
     "story",
     ["local-rescue", "limited-rescue", "unwind", "member", "duty", "plug-in-rescue", "trader"],
