@@ -6,7 +6,7 @@ copied to stderr, with the time of each line. The run has no npm or node on its 
 with them is its baseline.
 
 `--part clone` measures only that, and `--part commands` how quickly commands start. `--part tests`
-compares the CPU time of a first `scripts/test`, with its set-up, to that of 0.8.0, which needs Rust.
+compares the CPU time of a first `scripts/test` and its set-up with that of 0.8.0, which needs Rust.
 """
 
 import argparse
