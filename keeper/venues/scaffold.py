@@ -18,7 +18,7 @@ name = "{dist}"
 version = "0.1.0"
 description = "A venue for Flowkeeper."
 requires-python = ">=3.14"
-dependencies = ["flowkeeper"]
+dependencies = []
 
 [project.entry-points."keeper.venues"]
 {name} = "{name}:KIND"
@@ -138,9 +138,13 @@ _README = """# {name}
 
 A plug-in that lets Flowkeeper liquidate on another protocol.
 
+These commands need the keeper's virtual environment to be active, with pytest in it. With pipx, run
+`pipx inject --editable flowkeeper .` instead. With uv, add `--with-editable .` to the
+`uv tool install` that installed the keeper.
+
 ```sh
-pip install -e . && keeper venue list    # install it; the list then includes {name}
-pytest                                   # open the venue on a simulated chain
+python -m pip install -e . && keeper venue list    # install it; the list then includes {name}
+python -m pytest                                   # open the venue on a simulated chain
 ```
 
 Enable it in keeper.toml:

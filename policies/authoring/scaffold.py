@@ -272,7 +272,8 @@ _README = """# {name}
 A {kind} policy for Flowkeeper.
 
 Put your logic into `{method}` in `{name}.py`. Money is in µUSD, and rates are in ppm.
-`python -m pytest` runs its tests. Run these commands in this folder:
+`python -m pytest` runs its tests, in a virtual environment that has Flowkeeper and pytest. Run
+these commands in this folder:
 
 ```sh
 # Check that the policy is deterministic, answers in time and documents its settings.

@@ -24,7 +24,8 @@ def main() -> int:
         parser.error("the checkers need ../shared; see docs/development/outside-data.md")
 
     search = Search(ROOT, {name: CHECKERS[name] for name in options.names or CHECKERS})
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         search.run(60 * options.minutes, os.process_cpu_count() or 1)
 

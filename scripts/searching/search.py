@@ -84,10 +84,10 @@ class Search:
                 time.sleep(POLL_S)
                 for name, run in list(self._runs.items()):
                     if run.process.poll() is not None or time.monotonic() - run.began > HANG_S:
-                        self._end(name, has_finished=True)
+                        print(self._end(name, has_finished=True), flush=True)
         finally:
-            for name, run in list(self._runs.items()):
-                self._end(name, has_finished=bool(self._replays(run)))
+            lines = [self._end(name, has_finished=False) for name in list(self._runs)]
+            print(*lines, sep="\n")  # last, because the terminal may have been closed
 
     def _start(self, name: str) -> _Run:
         seed = self._progress[name].seed
@@ -104,31 +104,29 @@ class Search:
             )
         return _Run(arguments, log, process, time.monotonic())
 
-    def _replays(self, run: _Run) -> list[str]:
-        return _REPLAY.findall((self._root / run.log).read_text(errors="replace"))
-
-    def _end(self, name: str, *, has_finished: bool) -> None:
+    def _end(self, name: str, *, has_finished: bool) -> str:
+        """Stop a run, store its result, and return a line that describes it."""
         run = self._runs.pop(name)
-        has_passed, replays = run.process.poll() == 0, self._replays(run)
+        has_failed = has_finished and run.process.poll() != 0
         run.stop()
         seconds = time.monotonic() - run.began
-        if not has_finished:
-            result = "stopped, and the next search repeats it"
-        elif has_passed:
-            result = "passed"
-        else:
+        failures = _REPLAY.findall((self._root / run.log).read_text(errors="replace"))
+        if has_failed:  # it may also have missed a goal that no replay shows
+            failures.append(run.arguments)
+        result = "passed" if has_finished else "stopped, and the next search repeats it"
+        if failures:
             result = f"FAILED; see {run.log}"
-            self._pin(f"{name}-{self._progress[name].seed}", replays or [run.arguments])
-        print(f"{name}: {run.arguments}: {result} ({seconds:.0f} s)", flush=True)
+            self._pin(f"{name}-{self._progress[name].seed}", failures)
         self.finished[name] += has_finished
         self._schedule.charge(name, seconds, has_finished=has_finished)
         stored = msgspec.json.format(msgspec.json.encode(self._progress, order="sorted"))
         replace_file(self._root / PROGRESS, stored + b"\n")
+        return f"{name}: {run.arguments}: {result} ({seconds:.0f} s)"
 
     def _pin(self, name: str, replays: list[str]) -> None:
         pinned = tomlkit.parse((self._root / FAILED_SEEDS).read_text())
-        for number, replay in enumerate(replays, 1):
+        for replay in dict.fromkeys(replays):
             self.failures.append(replay)
             if replay not in pinned.values():
-                pinned[f"{name}-{number}"] = replay
+                pinned[f"{name}-{sha256(replay.encode()).hexdigest()[:6]}"] = replay
         replace_file(self._root / FAILED_SEEDS, tomlkit.dumps(pinned).encode())

@@ -50,3 +50,11 @@ def test_the_relabelled_coincurve_is_the_required_version():
     )
     assert pin in PROJECT["dependencies"]
     assert pin in (folder / "published.lock").read_text().split()
+
+
+def test_nothing_makes_an_installer_look_for_flowkeeper_on_an_index():
+    """The name is not ours on PyPI, so it could fetch a stranger's package."""
+    by_name = r"""(dependencies = \[|pipx? install )["']?flowkeeper(?![\w\[\],-]* @ )"""
+    files = (*(ROOT / "docs").rglob("*.toml"), *(ROOT / "docs").rglob("*.md"), ROOT / "README.md")
+    sources = (path for package in OWN for path in (ROOT / package).rglob("*.py"))
+    assert [path for path in (*files, *sources) if re.search(by_name, path.read_text())] == []

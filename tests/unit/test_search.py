@@ -97,12 +97,14 @@ def test_the_next_search_continues_with_the_next_seed(root):
     assert (root / FAILED_SEEDS).read_text() == ""
 
 
-def test_each_failure_is_pinned_once_with_its_shortest_replay(root):
-    expected = {"lives --seeds 7", f"crashing {FIRST_SEED}"}
+def test_each_failure_is_pinned_once_with_its_run_and_its_replay(root):
+    expected = {"lives --seeds 7", f"replayed {FIRST_SEED}", f"crashing {FIRST_SEED}"}
     assert set(searched(root, "replayed", "crashing", "sound").failures) == expected
     commit(root, "second")
     searched(root, "replayed")
-    assert sorted(tomllib.loads((root / FAILED_SEEDS).read_text()).values()) == sorted(expected)
+    assert sorted(tomllib.loads((root / FAILED_SEEDS).read_text()).values()) == sorted(
+        {*expected, f"replayed {FIRST_SEED + 1}"}
+    )
 
 
 @pytest.mark.slow

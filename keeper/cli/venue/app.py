@@ -321,4 +321,4 @@ def new(
         print_json({"files": [str(file) for file in files]})
         return
     print_rows(f"made {folder / name}", [(file.name, file) for file in files])
-    console().print(f"next: pip install -e {folder / name}, then `keeper venue list` shows it")
+    console().print("next: install it as its README says, then `keeper venue list` shows it")

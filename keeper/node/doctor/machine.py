@@ -31,7 +31,7 @@ def keccak(backend: str = hashing.BACKEND) -> Finding:
     return warning(
         "keccak",
         f"{backend} is several times slower than tiny-keccak",
-        "pip install tiny-keccak",
+        "install Flowkeeper again with its dependencies, which include tiny-keccak",
     )
 
 

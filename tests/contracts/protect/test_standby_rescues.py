@@ -12,6 +12,8 @@ from tests.support.guard.order_chain import ADMIN, BYSTANDER, HOSTILE, KEEPER, O
 from tests.support.guard.standby import StandbyChain, refused
 from tests.support.protocols.lending import ETHER, USD
 
+pytestmark = pytest.mark.npm
+
 VENUES = pytest.mark.parametrize("venue", ["aave", "morpho"])
 MARKET = "(address,address,address,address,uint256)"
 

@@ -43,7 +43,7 @@ def outcome(cluster: Cluster, until: float = 3.0) -> tuple[bool, set[int]]:
     [
         (4, Twins, SPLIT, 25),
         (7, Twins, SPLIT, 20),
-        pytest.param(10, Twins, SPLIT, 10, marks=pytest.mark.more_seeds),
+        pytest.param(10, Twins, SPLIT, 10, marks=pytest.mark.long),
     ],
 )
 def test_f_plus_1_twins_break_safety_and_are_identified(

@@ -87,7 +87,7 @@ def has(net: ClearingEnv, account: bytes) -> int:
     [
         (1, 300_000 * USD, PAIRS),
         (2, 10**7 * USD, 100),
-        pytest.param(2, 10**7 * USD, PAIRS, marks=pytest.mark.more_seeds),
+        pytest.param(2, 10**7 * USD, PAIRS, marks=pytest.mark.long),
     ],
 )
 def test_funds_are_conserved_in_a_crash(seed: int, fund: int, pairs: int) -> None:
