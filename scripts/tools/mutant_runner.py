@@ -46,7 +46,7 @@ PACKAGES = {
 FAST = ("unit", "properties", "vectors", "simulation")
 ALL_TESTS = "not long"
 DEFAULT_RUN = "not (long or slow or anvil or npm)"
-"""The markers that scripts/test selects without --all."""
+"""The markers of the quick tests, which scripts/test selects without --all."""
 PINNED = re.compile(r"pinned|golden")
 """These test files compare digests, which would preserve a new rule's faults too."""
 LIBRARIES = ("numpy", "trio", "trio.testing", "httpx", "eth_account", "hypothesis.stateful", "web3")

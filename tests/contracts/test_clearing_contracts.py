@@ -55,6 +55,7 @@ def net(opened: Net) -> Iterator[Net]:
         yield copy(opened)
 
 
+@pytest.mark.slow
 def test_release_and_transfer_on_real_contracts(net: Net) -> None:
     alice = account_id(net.env.actor("alice"))
     net.eth = 2_100
@@ -112,6 +113,7 @@ def make_liquidatable(net: Net, price: int = 1_820) -> list[bytes]:
     return keepers
 
 
+@pytest.mark.slow
 def test_winner_executes_by_certificate_and_is_paid(net: Net) -> None:
     keepers = make_liquidatable(net)
     award = auction(net, keepers)
@@ -128,6 +130,7 @@ def test_winner_executes_by_certificate_and_is_paid(net: Net) -> None:
     assert net.snapshot.margins[account_id(net.env.actor("alice"))].healthy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("venues_own", [False, True], ids=["as computed", "as in 0.1.0"])
 def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
     net: Net, venues_own: bool

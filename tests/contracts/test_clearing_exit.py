@@ -81,6 +81,7 @@ def close_at_a_loss(net: ExitNet) -> None:
     close(net.env, "alice", 4 * E8, call=net.call)
 
 
+@pytest.mark.slow
 def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> None:
     net = net_with_position()
     insurance = system_account(net.network, SystemAccount.INSURANCE)
@@ -102,6 +103,7 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
     assert net.exit("alice") == left > 590 * USD
 
 
+@pytest.mark.slow
 def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> None:
     net = net_with_position(watched=False)
     collateral = net.balance(account_id(net.env.actor("alice")))
@@ -112,6 +114,7 @@ def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> No
     assert net.exit("alice") == collateral
 
 
+@pytest.mark.slow
 def test_a_position_on_another_chain_blocks_the_exit() -> None:
     net = net_with_position(venues=False)
     net.call("Vault", "start_exit", 0, sender="alice")
@@ -121,6 +124,7 @@ def test_a_position_on_another_chain_blocks_the_exit() -> None:
         net.exit("alice")
 
 
+@pytest.mark.slow
 def test_a_gain_in_the_queue_counts_for_the_winner():
     net = ExitNet()  # transfers above 100,000 dollars an hour are queued
     env, alice = net.env, account_id(net.env.actor("alice"))

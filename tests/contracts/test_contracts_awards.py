@@ -44,6 +44,7 @@ def bond(env: ContractEnv, actor: str) -> tuple[int, int, int, int, int]:
     return (value[0], value[1], value[2], value[3], value[4])
 
 
+@pytest.mark.slow
 def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
@@ -74,6 +75,7 @@ def test_the_split_loses_nothing_to_rounding(unhealthy: ContractEnv) -> None:
     assert [realised(unhealthy, f"share {i}") for i in range(4)] == [5, 1 + MEMBER_FEE, 1, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("who", "blocks", "reason"),
     [
@@ -176,6 +178,7 @@ def test_an_owner_that_closes_its_position_cannot_get_the_winner_fined(
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [0, 1, 2_500])
 def test_a_position_closes_at_the_awards_price_whatever_the_feed_says(
     unhealthy: ContractEnv, answer: int
@@ -235,6 +238,7 @@ def test_void_needs_an_attestation_of_the_same_task(unhealthy: ContractEnv) -> N
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
@@ -321,6 +325,7 @@ def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: Contract
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", [1, -1], ids=["long", "short"])
 @pytest.mark.parametrize(
     ("held", "closed"), [(12, 4), (10, 4), (9, 3), (7, 1), (6, 0), (2, 0), (0, 0), (-10, 0)]
@@ -340,6 +345,7 @@ def test_an_award_closes_only_what_the_owner_has_not(
     assert realised(env, "keeper 0") == closed * 40 * USD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changed", [{"position": 0}, {"position": 9 * E8}, {"position": -10 * E8}, {"mark": 1}]
 )

@@ -110,6 +110,7 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: ContractEnv) -> None:
     join(bonds, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("a", "b"),
     [

@@ -51,6 +51,7 @@ def grade(env: ContractEnv, scope: bytes, action: int, level: int, nonce: int = 
     env.call("Breaker", "change", *env.proven(leaf), *fields.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", [EVERYWHERE, ETH_USD])
 def test_increases_stop_and_reductions_continue(gated: ContractEnv, scope: bytes) -> None:
     grade(gated, scope, INCREASE, STOP)
@@ -61,6 +62,7 @@ def test_increases_stop_and_reductions_continue(gated: ContractEnv, scope: bytes
     trade(gated, "trader", 1)
 
 
+@pytest.mark.slow
 def test_releases_stop_and_an_exit_does_not(gated: ContractEnv) -> None:
     token, payee = gated.at["DevToken"], gated.actor("payee")
     scope = token.rjust(32, b"\0")

@@ -162,6 +162,7 @@ def test_the_caller_gets_the_profit_and_nothing_stays_behind(scene: Scene) -> No
     assert not any(scene.left()), "although more was borrowed than the pool took"
 
 
+@pytest.mark.slow
 def test_too_little_profit_undoes_the_liquidation(scene: Scene) -> None:
     before = scene.collateral.balanceOf(scene.pool.address)
     with boa.reverts("close: too little profit"):
@@ -182,6 +183,7 @@ def test_own_funds_come_back_with_the_profit(scene: Scene) -> None:
     assert scene.debt.balanceOf(scene.me) == 1_025 * USD, "an outsider spends only his own"
 
 
+@pytest.mark.slow
 def test_redeem_converts_the_callers_shares_to_the_debt_token(scene: Scene) -> None:
     share = boa.load(str(TOKEN), "aDAI", "aDAI", 6)
     share.mint(scene.me, 100 * USD)
@@ -342,6 +344,7 @@ def test_a_swap_is_called_only_by_the_sandbox(scene: Scene) -> None:
     assert run_as_close == {close}, "the delegate call runs no other contract's code"
 
 
+@pytest.mark.slow
 def test_swaps_cannot_reach_the_own_funds_that_close_holds(scene: Scene) -> None:
     close, debt, nowhere = scene.close, scene.debt, ("0x" + "00" * 20, False, b"")
     debt.mint(scene.me, 1_000 * USD)

@@ -45,6 +45,7 @@ def queue_release(env: ContractEnv, receiver: str) -> bytes:
     return bytes(env.events(receipt, "Vault", "Queued")[0]["leaf"])
 
 
+@pytest.mark.slow
 def test_an_owner_takes_back_a_big_release_that_its_token_refuses(env: ContractEnv) -> None:
     env.deploy_source("PickyToken", HOSTILE / "PickyToken.vy")
     token = env.at["PickyToken"]
@@ -108,6 +109,7 @@ def test_positions_of_a_retired_feed_are_wound_down_by_anyone(env: ContractEnv) 
     assert env.call("Perps", "engaged", account).value is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [0, 8])
 def test_realised_losses_count_when_an_account_is_flagged(env: ContractEnv, closed: int) -> None:
     give_credit(env, "trader", 2_500 * USD)

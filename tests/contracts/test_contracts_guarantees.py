@@ -3,6 +3,8 @@
 import ast
 from pathlib import Path
 
+import pytest
+
 from tests.contracts.contracts_page import NAMES, PAGE
 
 TESTS = Path(__file__).resolve().parents[1]
@@ -33,6 +35,7 @@ def test_every_guarantee_names_an_existing_test() -> None:
     assert faults(PAGE.read_text()) == []
 
 
+@pytest.mark.slow
 def test_the_check_notices_a_test_that_is_gone() -> None:
     text = PAGE.read_text()
     assert faults(text.replace("::test_the_vault_owes", "::test_the_vault_has")) != []

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -94,6 +95,7 @@ _ENV = build_env()
 _ENV.call("Bonds", "join", _ENV.actor("admin"), b"peer", sender="keeper 0", value=10**18)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(
     task=WORD,

@@ -174,6 +174,7 @@ class History:
             self.env.call("Vault", "finish", leaf)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(3), *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(3, 6))]
 )

@@ -338,6 +338,7 @@ def arm(env: ContractEnv, function: str) -> None:
     env.call("ReentrantToken", "arm", vault, data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["deposit_for", "finish"])
 def test_a_reentrant_token_cannot_reenter(env: ContractEnv, function: str) -> None:
     arm(env, function)

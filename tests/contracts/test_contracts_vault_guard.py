@@ -260,6 +260,7 @@ def test_only_the_guards_calls_count(guarded: ContractEnv) -> None:
     assert (available(guarded), recorded_balance(guarded)) == (CAPACITY, 100_000 * USD)
 
 
+@pytest.mark.slow
 def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
     limits = replace(
         Parameters.devnet().breakers,
@@ -313,6 +314,7 @@ def _try(env: ContractEnv, amount: int) -> str:
     return "paid"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guard", [True, False])
 def test_moving_to_a_successor_does_not_change_the_outflow_count(
     guarded: ContractEnv, guard: bool
@@ -333,6 +335,7 @@ def test_moving_to_a_successor_does_not_change_the_outflow_count(
     assert recorded_balance(guarded) == before == 100_000 * USD
 
 
+@pytest.mark.slow
 def test_each_successor_takes_deposits_only_after_the_first_move(guarded: ContractEnv) -> None:
     limit_outflow(guarded)
     rules, token = (guarded.at["Snapshots"], 50, 200, HAND_OVER, [], []), guarded.at["DevToken"]

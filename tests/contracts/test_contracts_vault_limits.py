@@ -45,6 +45,7 @@ def test_small_transfers_add_up_toward_the_hourly_limit(env: ContractEnv) -> Non
     assert paid_immediately(env, BIG)  # releases have a separate limit
 
 
+@pytest.mark.slow
 def test_deposits_restore_the_release_limit(env: ContractEnv) -> None:
     fund(env, "alice", BIG)
     for _ in range(5):  # in and out again, at the price of gas
@@ -74,6 +75,7 @@ def test_an_exit_takes_only_funds_that_were_there_when_it_started(env: ContractE
     assert token_balance(env, env.actor("payee")) == BIG + 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(1, 3))]
 )

@@ -26,6 +26,7 @@ def net(request) -> Net:
     return funded
 
 
+@pytest.mark.slow
 def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
     rich, friend, thief = (account_id(net.env.actor(w)) for w in ("rich", "friend", "thief"))
     token, to = net.env.at["DevToken"], net.env.actor("thief")
@@ -60,6 +61,7 @@ def test_a_forged_transfer_cannot_hide_behind_the_zero_account(net: Net) -> None
     assert net.balance(rich) == 1_000 * USD
 
 
+@pytest.mark.slow
 def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
     """Funds that the thief moved may still be recovered, and must not be compensated twice."""
     env, insurance = net.env, system_account(net.network, SystemAccount.INSURANCE)
@@ -134,6 +136,7 @@ def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
     return int(env.call("Perps", "realised", receiver).value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forged", [True, False])
 @pytest.mark.parametrize("net", [6], indirect=True)
 def test_only_a_forged_bonus_is_reversed(net: Net, forged: bool) -> None:

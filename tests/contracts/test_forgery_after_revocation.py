@@ -57,6 +57,7 @@ def test_a_revocation_cancels_a_queued_transfer_without_a_veto(net):
     assert forgery.QUEUED_KEY not in net.snapshot.state.rules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("views", [0, 3])
 def test_a_queued_transfer_that_finishes_before_the_revocation_is_paid_back(net, views):
     forge(net, RICH, THIEF, LARGE)
@@ -73,6 +74,7 @@ def test_a_queued_transfer_that_finishes_before_the_revocation_is_paid_back(net,
     assert (net.balance(RICH), net.balance(THIEF)) == (LARGE, 0)
 
 
+@pytest.mark.slow
 def test_an_honest_transfer_that_a_revocation_cancels_is_decided_again(net):
     trade(net.env, "alice", 500 * E8, call=net.call)
     net.eth = 2_300
@@ -88,6 +90,7 @@ def test_an_honest_transfer_that_a_revocation_cancels_is_decided_again(net):
         assert balance == pytest.approx(dollars * USD, rel=0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("splits_first", [False, True])
 @pytest.mark.parametrize("deployed", [6], indirect=True)
 def test_the_price_of_a_forged_award_is_reversed(net, splits_first):

@@ -233,6 +233,7 @@ def test_the_governor_sets_limits_only_before_the_first_committee(env: ContractE
         env.call("Breaker", "announce", bytes(32), sender="governor")
 
 
+@pytest.mark.slow
 def test_a_lanes_rate_limit_matches_the_token_bucket_model(breaker: ContractEnv) -> None:
     capacity, rate = 1_000_000, 700
     govern(breaker, "set_lane", LANE, False, capacity, rate)
@@ -380,6 +381,7 @@ def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: ContractEnv) ->
     assert breaker.call("Breaker", "outflow", USDC, 1, sender="guard").value is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits_wanted", "small"),
     [

@@ -235,6 +235,7 @@ def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
     assert network.rotation.closed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("grace", [Delays().grace, 100], ids=["now", "as in 0.1.0"])
 def test_a_halted_chain_does_not_invalidate_seals_on_the_others(grace: int) -> None:
     """One chain halts in the middle of a change; the others go on for days with the old key."""

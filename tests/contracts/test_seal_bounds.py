@@ -165,6 +165,7 @@ def flow(env, amount, token, _):
     return "Escrow", "settle", leaf, name, 1, 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "make", "function"),
     [("Intents", intent, "claim"), ("Intents", intent, "refund"), ("Escrow", flow, "settle")],

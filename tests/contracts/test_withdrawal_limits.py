@@ -116,6 +116,7 @@ class LimitedVault:
         return int(self.env.call("DevToken", "balanceOf", self.env.actor("payee")).value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "age_s", "largest"),
     [
@@ -143,6 +144,7 @@ def test_a_young_vaults_window_does_not_count_if_it_ends_before_the_release(env,
     assert largest_payment(vault.limits(), WAITS.decision_s) == 150_000 * USD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("held", "first"), [(10**6 * USD, 250_000 * USD), (10**7 * USD, 10**12)])
 def test_a_waiting_payment_passes_at_the_computed_second(env, version, held, first):
     vault = LimitedVault(env, version)
@@ -183,6 +185,7 @@ def test_every_part_is_paid_as_scheduled_and_leaves_its_tenth(env, version, held
     assert vault.paid() == held * USD
 
 
+@pytest.mark.slow
 def test_a_pause_is_read_and_an_unguarded_vault_has_no_limit(env, version):
     vault = LimitedVault(env, version)
     vault.govern("pause", bytes(32))

@@ -56,6 +56,7 @@ def test_every_package_has_a_layer_and_a_docstring() -> None:
         assert not text.startswith('"""Package'), f"{package.name} has a placeholder docstring"
 
 
+@pytest.mark.slow
 def test_the_number_of_import_edges_is_bounded() -> None:
     pairs = set()
     for path in (
@@ -73,6 +74,7 @@ def test_the_number_of_import_edges_is_bounded() -> None:
     assert 40 < len(pairs) <= MAX_PAIRS, len(pairs)
 
 
+@pytest.mark.slow
 def test_no_modules_import_each_other_in_a_cycle() -> None:
     """Imports in functions and for types count too."""
     sources, imports = _sources(), {}
@@ -88,6 +90,7 @@ def test_no_modules_import_each_other_in_a_cycle() -> None:
     TopologicalSorter(imports).prepare()  # raises CycleError with the modules
 
 
+@pytest.mark.slow
 def test_a_class_name_has_one_meaning() -> None:
     without_templates = (re.sub(r"(?s)'''.*?'''", "", text) for text in _sources().values())
     names = Counter(
@@ -98,6 +101,7 @@ def test_a_class_name_has_one_meaning() -> None:
     assert {name: count for name, count in names.items() if count > 1} == SHARED_CLASS_NAMES
 
 
+@pytest.mark.slow
 def test_only_the_settings_compare_a_contract_version_with_a_number() -> None:
     bare = r"generation [<>=!]=? |(spec|\))\.version [<>]=? \d"
     comparing = {module for module, text in _sources().items() if re.search(bare, text)}
@@ -110,6 +114,7 @@ def test_only_readers_of_stored_data_compare_a_rule_set_with_a_number() -> None:
     assert comparing == {"keeper.chain.bitcoin.payments", "keeper.snapshot.competition.false_heads"}
 
 
+@pytest.mark.slow
 def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:
     """A question about all accounts goes to the book's columns. A client has only one account."""
     holder = r"\b(?:context|snapshot|newest|sealed|parent|book)\.(?:margins|legs)"
@@ -119,6 +124,7 @@ def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:
     assert looping == {"keeper.devnet.drill.network"}  # a drill prepares each account of its fork
 
 
+@pytest.mark.slow
 def test_commands_have_one_event_loop_and_one_sender() -> None:
     def modules_with(text: str, *packages: str) -> set[str]:
         found = (module for module, source in _sources().items() if text in source)
@@ -133,6 +139,7 @@ def test_commands_have_one_event_loop_and_one_sender() -> None:
     assert modules_with(".submit(", *commands, "keeper.trader") == set()
 
 
+@pytest.mark.slow
 def test_plumbing_has_one_helper_each() -> None:
     def modules_with(pattern: str) -> set[str]:
         return {name for name, text in _sources().items() if re.search(pattern, text)}
@@ -171,6 +178,7 @@ def test_only_the_web_package_reads_a_retry_after_and_carries_http() -> None:
     assert modules_with(r"\bHttpRequest\(") == {"keeper.web.remote"}
 
 
+@pytest.mark.slow
 def test_readiness_and_alerts_are_derived_only_from_conditions() -> None:
     sources = _sources()
 

@@ -31,6 +31,7 @@ def test_the_seed_chooses_the_case():
     assert first == again != other
 
 
+@pytest.mark.slow
 def test_only_a_job_that_returns_true_passes():
     script = """
 import signal, sys

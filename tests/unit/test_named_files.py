@@ -6,6 +6,8 @@ import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 SOURCES = ("keeper", "p2p", "policies", "scripts")
 NAMED = re.compile(r"[\w./-]*\w\.py\b")
@@ -48,6 +50,7 @@ def missing(text: str, files: set[str]) -> set[str]:
     return {name for name in named if not any(f"/{file}".endswith(f"/{name}") for file in files)}
 
 
+@pytest.mark.slow
 def test_named_files_exist() -> None:
     files = {
         str(path.relative_to(ROOT))

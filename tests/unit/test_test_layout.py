@@ -42,6 +42,7 @@ def test_a_crowded_folder_is_noticed(tmp_path: Path) -> None:
     assert crowded_folders(tmp_path) == {"full/crowded": MAX_FILES + 1}
 
 
+@pytest.mark.slow
 def test_nothing_imports_a_test_module() -> None:
     importers = {
         str(path.relative_to(ROOT)): imported

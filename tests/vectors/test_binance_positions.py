@@ -12,6 +12,7 @@ from tests.support.guard.pairs import wire_to
 from tests.support.shared_data import shared_path
 
 
+@pytest.mark.slow
 async def test_liquidation_prices_agree_with_the_recorded_ones(autojump_clock):
     recorded = json.loads(shared_path("cases/hedger/binance_positions.json").read_text())
     binance, positions = StandInBinance(), []

@@ -99,6 +99,7 @@ def test_the_work_limit_is_the_difficulty_of_the_genesis_block(network) -> None:
     assert bits_of(network.pow_limit) >> 8 == BitcoinHeader.of(network.genesis).bits >> 8
 
 
+@pytest.mark.slow
 def test_a_mainnet_block_is_accepted_only_with_its_own_witnesses() -> None:
     raw = shared_path("vectors/bitcoin/mainnet_block_702861.raw").read_bytes()
     header = BitcoinHeader.of(raw[:80])

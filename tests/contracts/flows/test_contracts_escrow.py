@@ -197,6 +197,7 @@ def test_an_outcome_of_another_chain_flow_or_kind_is_refused(chains: Chains) -> 
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [

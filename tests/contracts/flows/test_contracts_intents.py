@@ -290,6 +290,7 @@ def test_anyone_can_open_an_order_that_the_user_signed(chains: Chains) -> None:
         origin.call("Intents", "openFor", gasless_order, signature, b"", sender="filler")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("signer", "change", "reason"),
     [
@@ -314,6 +315,7 @@ def test_a_signed_order_cannot_be_changed(chains: Chains) -> None:
         chains[0].call("Intents", "openFor", longer, signature, b"", sender="filler")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [0, 1, 2], ids=["reverts", "says no", "burns gas"])
 @pytest.mark.usefixtures("py_evm")
 def test_a_token_that_rejects_its_receiver_does_not_block_settlement(

@@ -86,6 +86,7 @@ def is_clean(bank: ContractEnv, token: str) -> bool:
     return (token_balance(bank, token, "Repay"), allowance(bank, token)) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("token", TOKENS)
 def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: ContractEnv, token: str) -> None:
     lend(bank, token, 100)
@@ -296,6 +297,7 @@ def in_escrow(bank: ContractEnv, token: str, amount: int, deposit: int) -> Calla
     return partial(bank.call, "Escrow", "pay", flow.id, flow.legs[0].struct)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [HONEST, PAUSED, IDLE, HALF, CALLS, GREEDY])
 @pytest.mark.parametrize("refused", [False, True])
 def test_a_committed_leg_completes_despite_a_hostile_pool_or_token(

@@ -55,6 +55,7 @@ def steps(flow: Flow) -> list[Callable[[], None]]:
     ]
 
 
+@pytest.mark.slow
 def test_a_flow_that_goes_well_pays_every_leg(net: Net) -> None:
     flow = Flow(net, FOUR)
     for step in steps(flow):
@@ -447,6 +448,7 @@ def htlc_steps(net: Net) -> list[Callable[[], None]]:
     ]
 
 
+@pytest.mark.slow
 def test_a_hash_lock_splits_in_the_same_harness(deployed: list[ContractEnv]) -> None:
     source = Path(__file__).parent / "FlowHtlc.vy"
     results = []

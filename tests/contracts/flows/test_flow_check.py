@@ -306,6 +306,7 @@ def test_malformed_or_missing_files_are_rejected(files: PlanFiles, name: str, te
         files.check()
 
 
+@pytest.mark.slow
 def test_a_check_needs_tables_that_match_the_agreed_state(
     files: PlanFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:

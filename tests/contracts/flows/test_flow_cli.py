@@ -48,6 +48,7 @@ ORDER = {
 }
 
 
+@pytest.mark.slow
 def test_open_locks_the_legs_of_one_payer(home: Home) -> None:
     flow, key = home.draft(), str(home.folder / "alice.key")
     assert home.run("trade", "flow", "open", flow)["flow"] == hexed(home.flow.id)
@@ -59,6 +60,7 @@ def test_open_locks_the_legs_of_one_payer(home: Home) -> None:
     assert home.sent == []  # nothing is left to do
 
 
+@pytest.mark.slow
 def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> None:
     flow = home.draft(deposit=5)
     keys = {payer: str(home.folder / f"{payer}.key") for payer in ("alice", "bob")}
@@ -90,6 +92,7 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     assert home.net.conserved()
 
 
+@pytest.mark.slow
 def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     flow, out = home.draft(), str(home.folder / "out.json")
     outsider = home.folder / "outsider.key"
@@ -135,6 +138,7 @@ def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     assert not Path(out).exists()
 
 
+@pytest.mark.slow
 def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
     home.draft()
     prepare(home)
@@ -158,6 +162,7 @@ def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
     assert [leg["state"] for leg in flow["legs"]] == ["paid", "paid"]
 
 
+@pytest.mark.slow
 def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     home.view()
     near, far = (home.net.envs[0].actor(payer) for payer in ("bob", "carol"))
@@ -252,6 +257,7 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     assert "there is no market 'ETH–USD' on chain" in str(result.exception)
 
 
+@pytest.mark.slow
 def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> None:
     net, place = home.net, ["--chain", str(FIRST), "--key", str(home.folder / "alice.key")]
     for arguments in (("lend", "1_250.5"), ("leave", "12.5%"), ("leave", " All ")):
@@ -285,6 +291,7 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
         assert home.refusal("trade", "pool", *line.split(), *place)
 
 
+@pytest.mark.slow
 def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     net, sizes = home.net, (10 * E8, -4 * E8)
     net.fund_pools()
@@ -342,6 +349,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     assert left == [10 * E8 - closes[0], closes[1] - 4 * E8]
 
 
+@pytest.mark.slow
 def test_an_intent_is_opened_and_followed(home: Home) -> None:
     here, there = home.net.envs
     home.net.count_units_as_dollars()

@@ -45,6 +45,7 @@ def seal_all(home: Home) -> None:
         home.archive.add_seal(seal[1], seal[3:], 0)
 
 
+@pytest.mark.slow
 def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
     home.draft()
     prepare(home)
@@ -150,6 +151,7 @@ def test_an_unpayable_leg_does_not_block_the_others(
     assert "token refused" in row["error"]
 
 
+@pytest.mark.slow
 def test_a_payer_escapes_when_no_outcome_comes(home: Home) -> None:
     flow, key = home.draft(), str(home.folder / "alice.key")
     home.run("trade", "flow", "escape", flow, "--key", key)
@@ -182,6 +184,7 @@ def order(home: Home, **changes: Any) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_anyone_can_open_a_signed_order(home: Home) -> None:
     signed, env = home.folder / "signed.json", home.net.envs[0]
     alice, bob = (str(home.folder / f"{who}.key") for who in ("alice", "bob"))
@@ -225,6 +228,7 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     assert gasless.signed_order_to_json(elsewhere, signature) == signed_json
 
 
+@pytest.mark.slow
 def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +263,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     assert home.run(*arguments)["order"] != shown["order"]
 
 
+@pytest.mark.slow
 def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:

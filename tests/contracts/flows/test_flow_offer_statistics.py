@@ -74,6 +74,7 @@ def commit(net: LoggedNet, flow: Flow) -> None:
     net.settle(flow)
 
 
+@pytest.mark.slow
 def test_latency_counts_the_makers_and_the_committees_time_only(net: LoggedNet) -> None:
     flow = pair(net, deposit=3)
     net.enter(flow, 0, "pledge")
@@ -138,6 +139,7 @@ def test_a_makers_legs_in_one_flow_are_one_delivery(net: LoggedNet) -> None:
     assert [delivery.fee_ppm for delivery in deliveries_of(net, lane(net))[0]] == [93_334, 0]
 
 
+@pytest.mark.slow
 @given(st.integers(1, 10**15), st.integers(0, PPM - 1), st.integers(0, 10))
 def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, fixed: int) -> None:
     """A lane with the observed fee rate also gives the same output."""
@@ -277,6 +279,7 @@ def test_a_faulty_endpoint_can_distort_only_the_times(net: LoggedNet) -> None:
     assert deliveries(lane_flows, late)[lane(net)] == ()  # a timestamp is missing
 
 
+@pytest.mark.slow
 def test_only_the_newest_deliveries_count_and_every_lane_keeps_enough(
     net: LoggedNet, monkeypatch: pytest.MonkeyPatch
 ) -> None:

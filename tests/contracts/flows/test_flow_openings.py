@@ -69,6 +69,7 @@ def credit_reserved(net: Net, at: int) -> int:
     return reserved.get(account_id(net.envs[at].actor("alice")), 0)
 
 
+@pytest.mark.slow
 def test_both_sides_are_opened_together(net: Net) -> None:
     deal = basis(net)
     deal.lock()
@@ -84,6 +85,7 @@ def forge(net: Net, at: int, kind: leaves.LeafKind, name: str, call: str, *field
     net.send(at, name, call, *net.envs[at].proven(leaf), *fields, sender="alice")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forged", ["credit", "outcome"])
 def test_no_flow_commits_because_of_a_forgery(net: Net, forged: str) -> None:
     env = net.envs[0]

@@ -70,6 +70,7 @@ def result(net: Net) -> str:
     return {halved: "done", (*SIZES, START_BALANCE): "none"}.get(state, f"split: {state}")
 
 
+@pytest.mark.slow
 def test_positions_on_two_chains_are_reduced_together(net: Net) -> None:
     deal = pair(net)
     deal.lock()
@@ -101,6 +102,7 @@ def test_a_day_long_stall_at_any_step_reduces_both_positions_or_none(
     assert outcomes == ["none"] * 3 + ["done"] * 7
 
 
+@pytest.mark.slow
 def test_a_reorg_of_one_lock_reduces_nothing(net: Net) -> None:
     deal = pair(net)
     deal.enter(0)
@@ -133,6 +135,7 @@ def test_only_the_owner_can_reduce_a_position(net: Net) -> None:
     assert size_of(net, 0) == SIZES[0]
 
 
+@pytest.mark.slow
 def test_a_reduction_closes_the_remainder_of_a_position_that_shrank(net: Net) -> None:
     deal = pair(net)
     deal.lock()
@@ -146,6 +149,7 @@ def test_a_reduction_closes_the_remainder_of_a_position_that_shrank(net: Net) ->
         deal.pay(0)
 
 
+@pytest.mark.slow
 def test_a_committed_reduction_waits_for_its_price_and_cannot_fail(net: Net) -> None:
     deal = pair(net)
     deal.lock()
@@ -161,6 +165,7 @@ def test_a_committed_reduction_waits_for_its_price_and_cannot_fail(net: Net) -> 
     assert result(net) == "done"
 
 
+@pytest.mark.slow
 def test_a_deposit_of_a_reduction_comes_back(net: Net) -> None:
     env = net.envs[0]
     deal = Deal(net, [reduction(net, 0, CLOSES[0], token=env.at["DevToken"], deposit=7)])
@@ -172,6 +177,7 @@ def test_a_deposit_of_a_reduction_comes_back(net: Net) -> None:
     assert (size_of(net, 0), net.held(0, "alice")) == (SIZES[0] - CLOSES[0], START_BALANCE)
 
 
+@pytest.mark.slow
 def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
     deal = Deal(net, [reduction(net, 0, CLOSES[0]), reduction(net, 1, CLOSES[1])])
     deal.enter(0)
@@ -197,6 +203,7 @@ def with_window(net: Net, dollars: int, blocks: int = 100) -> None:
     net.parameters = replace(parameters, liquidation=limits)
 
 
+@pytest.mark.slow
 def test_a_flow_above_the_limit_aborts_at_once(net: Net) -> None:
     with_window(net, 9_999)
     deal = pair(net)  # 10,000 dollars on the first chain
@@ -206,6 +213,7 @@ def test_a_flow_above_the_limit_aborts_at_once(net: Net) -> None:
     assert result(net) == "none"
 
 
+@pytest.mark.slow
 def test_a_flow_waits_for_capacity_in_the_next_window(net: Net) -> None:
     with_window(net, 10_000)
     first = Deal(net, [reduction(net, 0, 4 * E8)], 1)
@@ -258,6 +266,7 @@ def test_a_reduction_without_a_price_waits_for_one(net: Net) -> None:
     assert deal.outcomes() == {COMMIT}
 
 
+@pytest.mark.slow
 def test_a_leg_at_an_unregistered_venue_aborts_the_flow(net: Net) -> None:
     """A fake venue could report a position and never reduce it."""
     env = net.envs[0]

@@ -26,6 +26,7 @@ from tests.support.flows.net import DAY_S, LAG, START_BALANCE, Net
 __all__ = ["net"]
 
 
+@pytest.mark.slow
 def test_a_filled_order_pays_the_filler_once(net: Net) -> None:
     resolved = open_order(net, order_terms(net))
     fill(net, resolved)
@@ -107,6 +108,7 @@ def test_a_fill_in_the_last_second_is_not_raced_by_a_refund(net: Net) -> None:
     assert submit_outstanding(net) == ["Filled"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
@@ -214,6 +216,7 @@ def test_an_attestation_is_for_one_order_one_payee_and_one_side(net: Net) -> Non
         net.bring(decision)
 
 
+@pytest.mark.slow
 def test_many_orders_are_attested_over_several_views(net: Net) -> None:
     count = MAX_PER_VIEW + 3
     for nonce in range(count):

@@ -34,6 +34,7 @@ def pool_loss(env: ContractEnv) -> int:
     return -int(env.call("Perps", "realised", account_id(env.actor("house"))).value)
 
 
+@pytest.mark.slow
 def test_positions_grow_only_while_the_pool_can_cover_the_gap(env: ContractEnv) -> None:
     back_house(env, 10_000 * USD, 2)
     give_credit(env, "long", 10_000 * USD)
@@ -97,6 +98,7 @@ def _trade_and_jump(env: ContractEnv, seed: int, limit: int) -> tuple[int, int]:
     return pool_loss(env) - before, bound
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_gap_costs_the_pool_no_more_than_its_credit(env: ContractEnv, seed: int) -> None:
     limit = 60_000 * USD
@@ -104,6 +106,7 @@ def test_a_gap_costs_the_pool_no_more_than_its_credit(env: ContractEnv, seed: in
     assert taken <= bound + 10 <= limit + 10
 
 
+@pytest.mark.slow
 def test_a_gap_costs_more_if_the_pools_credit_is_unlimited(env: ContractEnv) -> None:
     """The control: the same trades with a practically unlimited credit."""
     assert max(_unbounded_loss(env, seed) for seed in range(2)) > 60_000 * USD

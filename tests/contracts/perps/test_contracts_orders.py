@@ -28,6 +28,7 @@ def order(env: ContractEnv, actor: str, size: int, *, closes: bool = False, limi
     env.call("Perps", "order", 0, ETH_USD, size, closes, limit, sender=actor)
 
 
+@pytest.mark.slow
 def test_front_running_the_oracle_is_not_profitable(env: ContractEnv) -> None:
     """With immediate execution, these twenty known price moves earned thousands of dollars."""
     give_credit(env, "trader", 50_000 * USD)
@@ -45,6 +46,7 @@ def test_front_running_the_oracle_is_not_profitable(env: ContractEnv) -> None:
     assert realised(env, "trader") < 0 < realised(env, "house")
 
 
+@pytest.mark.slow
 def test_fees_of_orders_never_exceed_the_credit() -> None:
     env = build_env(fill_fee=FEE)
     give_credit(env, "trader", 3 * FEE)
@@ -71,6 +73,7 @@ def test_the_audited_storage_slots_hold_totals_and_positions(env: ContractEnv) -
     assert word(vyper_slot(PERPS_HOLDINGS, account, place - 1)) >> 168 == 2 * E8
 
 
+@pytest.mark.slow
 def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
     env = build_env(py_evm=True)
     give_credit(env, "trader", 10_500 * USD)

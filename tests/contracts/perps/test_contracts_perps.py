@@ -103,6 +103,7 @@ def test_margin_counts_every_market(env: ContractEnv) -> None:
     assert (imr, mmr) == (1_600 * USD, 800 * USD)
 
 
+@pytest.mark.slow
 def test_local_losses_use_up_credit(env: ContractEnv) -> None:
     give_credit(env, "trader", 2_000 * USD)
     trade(env, "trader", 5 * E8)
@@ -375,6 +376,7 @@ def test_the_crowded_side_pays_funding(env: ContractEnv) -> None:
     assert position(env, "trader") == (500 * E8, -1_005_000 * USD, index)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.more_seeds) for n in range(1, 3))]
 )

@@ -40,6 +40,7 @@ def derive_at(net, final):
     net.snapshot, _ = derive(net.setting, net, net.snapshot, net.number, net.tick, observed, {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [0, 4], ids=["renewed credits", "heartbeats"])
 def test_a_finality_stall_does_not_open_public_liquidation(monkeypatch, version):
     monkeypatch.setattr(

@@ -77,6 +77,7 @@ def test_a_price_between_two_failures_restarts_the_wait(env):
     assert env.call("Perps", "position", account, ETH_USD).value[0] == E8
 
 
+@pytest.mark.slow
 def test_a_pending_order_ends_and_frees_the_queue_and_its_reserved_credit(env):
     opened(env, "trader", market=BTC_USD)
     env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")

@@ -19,6 +19,7 @@ from tests.support.contracts import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", ["outsider", "trader"])
 def test_public_liquidation_waits_until_the_keepers_are_gone(env, caller):
     trader, purse = account_id(env.actor("trader")), account_id(env.actor(caller), 1)
@@ -38,6 +39,7 @@ def test_public_liquidation_waits_until_the_keepers_are_gone(env, caller):
     assert env.call(*liquidate, sender=caller).value == 5_000 * USD
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("py_evm")
 def test_no_gas_limit_cancels_an_order(env):
     trader = account_id(env.actor("trader"))

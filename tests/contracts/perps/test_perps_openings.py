@@ -27,6 +27,7 @@ from tests.support.contracts import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seen", "needed"), [(0, 2_205), (1_500, 705), (2_004, 201), (9_999, 201)])
 def test_losses_that_a_credit_does_not_name_use_it_up_despite_gains(env, seen, needed):
     """The trader loses $2,000 and gains $1,998, and pays $4 in other fees. One ETH needs $201."""
@@ -56,6 +57,7 @@ def test_a_caller_cannot_raise_the_losses_that_a_credit_names(env, kind):
         env.call("Perps", "apply_credit", *env.proven(leaf), *credit, 6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", [1, -1])
 def test_a_full_pool_accepts_the_smaller_side_until_both_are_equal(env, side):
     for actor in ("larger", "smaller"):

@@ -57,6 +57,7 @@ def test_a_quote_is_valid_until_the_feed_takes_over(env, venue):
     assert venue.fill() == Fill(size=-10, price=1_980)
 
 
+@pytest.mark.slow
 def test_a_quote_serves_only_its_price_its_order_and_its_terms(env, venue):
     with env.anchor():
         venue.open(1)
@@ -88,6 +89,7 @@ def test_a_stolen_group_key_prices_no_order(env, venue):
         contracts.keep_root(env, sealed, operators=2)
 
 
+@pytest.mark.slow
 def test_a_renewal_works_once_and_only_after_the_quotes_have_expired(env, venue):
     venue.close(10)
     quote, renewal = venue.vote(2_000), venue.vote(0)
@@ -104,6 +106,7 @@ def test_a_renewal_works_once_and_only_after_the_quotes_have_expired(env, venue)
         venue.fill_quoted(renewal)
 
 
+@pytest.mark.slow
 def test_an_owner_has_one_order_at_a_time(env, venue):
     venue.open(1)
     for second in (venue.open, venue.close):
@@ -111,6 +114,7 @@ def test_an_owner_has_one_order_at_a_time(env, venue):
             second(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "tight", "allowed"), [(1, 2_002, 2_003), (-1, 1_998, 1_997)])
 def test_a_limit_must_allow_the_feeds_price_with_its_threshold(env, venue, size, tight, allowed):
     order = venue.open if size > 0 else venue.close
@@ -120,6 +124,7 @@ def test_a_limit_must_allow_the_feeds_price_with_its_threshold(env, venue, size,
     assert venue.quote(allowed) == Fill(size=size, price=allowed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("opens", "price", "for_room"), [(True, 2_100, 210_000), (False, 1_900, 0)]
 )
@@ -137,6 +142,7 @@ def test_an_order_that_its_limit_cancels_pays_its_fee_and_for_its_room(
     assert env.call("Perps", "at_risk").value == pytest.approx(at_risk, rel=0.002)
 
 
+@pytest.mark.slow
 def test_a_pending_opening_holds_its_room_in_the_pool(env, venue):
     back_house(env, 20_100 * USD, 2)
     venue.open(10)
@@ -179,6 +185,7 @@ def test_a_round_that_was_observed_within_the_delay_can_only_worsen_the_price(en
     assert venue.fill() == Fill(size=-10, price=1_950)
 
 
+@pytest.mark.slow
 def test_two_rounds_a_second_cancel_no_order(env, venue):
     venue.close(10)
     for _ in range(DELAY_S + 1):

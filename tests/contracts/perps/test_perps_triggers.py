@@ -33,6 +33,7 @@ def reached(venue):
     return venue
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("side", "dollars", "rounds", "is_due"),
     [
@@ -119,12 +120,14 @@ def test_the_owner_cannot_refuse_the_price(env, reached):
     assert reached.fill() == Fill(size=-10, price=1_950)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", range(2**59 - 4, 2**59))
 def test_an_owner_cannot_use_the_price_limits_of_triggers_and_flows(env, venue, limit):
     with env.reverts("perps: number too large"):
         venue.as_owner("order", ETH_USD, E8, True, limit)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("market", "left"), [(BTC, 0), (ETH, terms(900))])
 def test_a_cancelled_opening_ends_its_triggers_unless_there_is_a_position(venue, market, left):
     venue.open(1, market, limit=61_000, below=terms(900))
@@ -154,6 +157,7 @@ def test_no_expired_credit_pause_or_stop_of_the_whole_chain_delays_it(env, reach
     assert reached.quote(1_990) == Fill(size=-10, price=1_990)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["outage", "stop"])
 def test_it_gets_the_next_round_after_an_outage_or_a_stop(env, reached, cause):
     if cause == "outage":
@@ -167,6 +171,7 @@ def test_it_gets_the_next_round_after_an_outage_or_a_stop(env, reached, cause):
     assert reached.fill() == Fill(size=-10, price=1_800)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", [terms(0), terms(1_900, 0), terms(1_900, PPM + 1)])
 def test_terms_need_a_price_and_a_share_of_at_most_the_whole(env, venue, wanted):
     with env.reverts("perps: invalid trigger"):
@@ -175,6 +180,7 @@ def test_terms_need_a_price_and_a_share_of_at_most_the_whole(env, venue, wanted)
         venue.open(1, above=wanted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("market", [BTC, 16, 2**254])
 def test_a_trigger_needs_a_position(env, venue, market):
     with env.reverts("perps: no position"):
@@ -190,6 +196,7 @@ def test_a_compaction_removes_only_the_record_of_a_trigger_that_has_ended(env, v
         assert compaction.is_finished(topics[0], data, env.now) == (wanted == 0)
 
 
+@pytest.mark.slow
 def test_the_bindings_set_fire_and_remove_triggers_as_the_venue_reads_them(env, venue):
     def send(data):
         return env.send(env.at["Perps"], data, venue.owner)[1]

@@ -291,6 +291,7 @@ def test_a_debt_in_bridged_usdc_is_named():
     assert not token_mismatch(bridge, crossing, tokens["WETH"], "WETH")
 
 
+@pytest.mark.slow
 async def test_the_reason_for_a_late_attestation_is_reported(nursery):
     port, answer = free_port(), [Response(b"", 403)]
     bridge = bridge_of("cctp", service=f"http://127.0.0.1:{port}")

@@ -203,6 +203,7 @@ async def test_a_down_destination_is_tried_once_and_the_others_are_served() -> N
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
+@pytest.mark.slow
 async def test_a_restart_reads_and_signs_only_what_has_not_arrived(autojump_clock):
     store, origin = Store(":memory:"), Messages(checks=(CHECK,))
     env = Env(Messages(checks=(CHECK,)), refused=True, store=store)
@@ -363,6 +364,7 @@ async def test_larger_transfers_that_cannot_be_delivered_block_no_other(
     assert small in brought
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kept", [200, 40])
 async def test_dust_and_a_delivered_history_displace_no_larger_transfer(
     autojump_clock, monkeypatch, kept

@@ -128,6 +128,7 @@ def test_devnet_commands_take_the_directory_in_both_forms(tmp_path: Path, comman
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["guard backtest", "policy backtest"])
 def test_a_backtest_needs_a_file_or_a_scenario(command: str) -> None:
     done = invoke(*command.split())

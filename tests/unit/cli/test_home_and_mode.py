@@ -84,6 +84,7 @@ VENUE = '[venues.aave]\nkind = "aave_v3"\nchain = 7\ncoin = "WETH"\n' + "".join(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "cause"),
     [("[nod]", "nod"), (VENUE, "no chain 7"), ("", "cannot listen")],
@@ -160,6 +161,7 @@ async def test_a_reload_with_a_misspelt_policy_is_refused(home, monkeypatch, aut
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "to", "warns"),
     [
@@ -173,6 +175,7 @@ def test_promote_warns_of_a_kind_that_a_standalone_keeper_does_not_run(home, kin
     assert ("join a network" in change.get("warning", "")) == warns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -209,6 +212,7 @@ def test_amounts_are_read_exactly_or_refused():
             parse_units(text, 6, "")
 
 
+@pytest.mark.slow
 def test_a_keeper_starts_with_a_setting_that_has_two_values_and_names_it(home):
     name_policy(home, "liquidation", "closer@bid_share_ppm=1")
     with (home / "keeper.toml").open("a") as file:

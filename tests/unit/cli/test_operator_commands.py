@@ -91,6 +91,7 @@ def test_an_unknown_mode_is_named(tmp_path: Path) -> None:
         config.load(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_policy_is_checked_with_the_settings_it_will_run_with(tmp_path: Path) -> None:
     """Settings left by an earlier policy would keep this one from starting."""
     text = FILE.replace("off", "shadow") + '[policies]\nliquidation = "closer"\n'

@@ -63,6 +63,7 @@ def test_a_command_refuses_the_answer_of_another_keeper(home: Path, command: str
     assert done.stdout == ""
 
 
+@pytest.mark.slow
 def test_doctor_fails_and_names_the_other_keeper(home: Path) -> None:
     findings = {finding.check: finding for finding in doctor.examine(home, offline=True)}
     assert findings["running"].grade is findings["http_port"].grade is Grade.FAILURE

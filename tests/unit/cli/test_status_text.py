@@ -57,6 +57,7 @@ def test_the_status_text_has_no_raw_amounts_and_no_nested_names(
     assert "evidence" not in dict(rows(value))
 
 
+@pytest.mark.slow
 async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
     assert "behind" not in dict(page.monitor.health().notes)

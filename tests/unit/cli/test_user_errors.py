@@ -173,6 +173,7 @@ token = "0x{domain:040x}"
 """
 
 
+@pytest.mark.slow
 def test_guard_funds_need_a_bridge_lane(home: Path) -> None:
     first, second = (chain.id for chain in NETWORK.chains)
     with pytest.raises(ConfigError, match="keeper bridge add"):
@@ -270,6 +271,7 @@ def test_a_winter_date_uses_the_winter_utc_offset(monkeypatch: pytest.MonkeyPatc
         time.tzset()
 
 
+@pytest.mark.slow
 def test_a_join_interrupted_before_bonding_still_bonds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -308,6 +310,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     assert bytes.fromhex(admins[0][2:]) == address_of(join.read_secret(admin_key))
 
 
+@pytest.mark.slow
 def test_a_join_with_a_bond_can_be_repeated_with_the_same_options(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

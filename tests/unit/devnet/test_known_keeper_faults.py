@@ -112,6 +112,7 @@ async def test_a_provider_without_finality_is_named(providers: list[Provider]) -
     await chain.aclose()
 
 
+@pytest.mark.slow
 def test_an_owner_command_fails_over_to_the_next_endpoint(providers: list[Provider]) -> None:
     providers.append(Provider(f"0x{100:064x}"))
     dead = f"http://127.0.0.1:{free_port()}", f"ws://127.0.0.1:{free_port()}"
@@ -153,6 +154,7 @@ class MinimumTipChain:
         return [SimpleNamespace(succeeded=True, block=BlockRef(self.id, 1, b"")) for _ in hashes]
 
 
+@pytest.mark.slow
 async def test_the_priority_fee_follows_the_chains_usual_fee(tmp_path: Path) -> None:
     chain: Any = MinimumTipChain()
     notes = PendingTransactions(tmp_path / "notes")

@@ -33,6 +33,7 @@ def test_the_queue_of_credits_grows_with_the_traders():
     assert queue_size(DevnetSize(MAX_TRADERS, 120).parameters(CHAINS), "Credit", 2) >= 18_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("finality_s", [0, 10, 60, 120, 300, MAX_FINALITY_S])
 def test_every_trader_gets_credit_and_the_fall_makes_the_same_ones_unhealthy(finality_s):
     def unhealthy_after_fall(parameters):

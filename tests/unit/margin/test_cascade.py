@@ -69,6 +69,7 @@ def test_a_market_without_depth_cannot_be_set() -> None:
         Parameters.decode(wrong.encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [NUMPY, PYTHON])
 @pytest.mark.parametrize("extreme", [0.0, 0.2])
 def test_legs_and_books_give_the_same_reading(engine: str, extreme: float) -> None:

@@ -147,6 +147,7 @@ def columns(book, marks, engine):
     return margins.values.T.tolist(), margins.local.tolist(), margins.legs.tolist(), margins.exact
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "extreme", "local"), [(1, 0.0, True), (2, 0.04, False), (3, 0.02, True)]
 )
@@ -159,6 +160,7 @@ def test_the_vectorised_engine_equals_the_reference(seed: int, extreme: float, l
     assert outside.sum() <= len(book) * 8 * extreme  # the fast path is what was compared
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", range(20, 62, 4))
 def test_both_engines_agree_on_accounts_of_every_magnitude(bits):
     draw = random.Random(bits)

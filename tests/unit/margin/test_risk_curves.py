@@ -247,6 +247,7 @@ def corrupted(value: Any, draw: random.Random, share: float = 0.08) -> Any:
     return value
 
 
+@pytest.mark.slow
 def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
     draw, refused = random.Random(8), 0
     original = msgpack.unpackb(dump.dump(tick(5)), strict_map_key=False)

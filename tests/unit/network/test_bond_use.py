@@ -1,5 +1,7 @@
 """A policy sees the free bonds that the auction rule computes."""
 
+import pytest
+
 from keeper.contracts.records.bonds import bonds
 from keeper.network import bond_use
 from keeper.network.runners.auction.market_view import market_view
@@ -51,6 +53,7 @@ def test_an_order_lowers_the_free_bond():
     assert bond.total - bond.free == locked > 0
 
 
+@pytest.mark.slow
 def test_a_lost_lock_counts_once_in_every_view_until_its_penalty_is_taken():
     env = with_awards(1)
     free = {bonds_of(env)[FIRST].free}

@@ -71,6 +71,7 @@ async def test_the_first_account_starts_the_guard_and_fails_the_readiness_while_
         assert "guard" in sections
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before the start", "without a guard", "under the guard"])
 async def test_a_damaged_database_of_the_guard_raises_an_alert_and_ends_no_member(member, when):
     settings, new_node = member
@@ -93,6 +94,7 @@ async def test_a_damaged_database_of_the_guard_raises_an_alert_and_ends_no_membe
         assert node.overview.sections(0)
 
 
+@pytest.mark.slow
 async def test_a_damaged_record_ends_no_member_but_a_newer_release_fails_its_start(member):
     settings, new_node = member
     add_account(settings)

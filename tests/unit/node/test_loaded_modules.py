@@ -153,6 +153,7 @@ def test_a_commands_late_import_keeps_the_recursion_limit():
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split()[-1] == "1000"
 
 
+@pytest.mark.slow
 def test_a_logged_traceback_shows_no_local_variable_and_loads_no_rich():
     code = """
 import sys

@@ -54,6 +54,7 @@ def test_a_home_is_locked_on_a_full_disk_too(
         supervisor.locked(tmp_path).__enter__()
 
 
+@pytest.mark.slow
 async def test_a_node_waits_while_another_program_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -246,6 +247,7 @@ async def test_an_endpoint_of_another_chain_is_refused(autojump_clock: object) -
     assert refused.group_contains(ConfigError, match="serves chain 7, not 5")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("endpoints")
 async def test_a_late_endpoint_of_another_chain_does_not_end_the_keeper(autojump_clock) -> None:
     lines: list[str] = []

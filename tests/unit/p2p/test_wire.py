@@ -119,6 +119,7 @@ def test_size_is_checked_before_parsing() -> None:
         encode(replace(BLOCK, observations=(replace(SEEN, body=bytes(MAX_BODY)),) * 40))
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300))
 @settings(max_examples=300, deadline=None)
 def test_no_bytes_crash_the_decoder(raw: bytes) -> None:

@@ -117,6 +117,7 @@ def test_a_setting_asks_for_fixed_bids(fixed):
     assert bool(act.fixed) is fixed
 
 
+@pytest.mark.slow
 async def test_the_checks_reach_the_code_for_a_locked_bond(tmp_path):
     file = tmp_path / "typo.py"
     file.write_text(

@@ -92,6 +92,7 @@ def test_no_signer_is_made_outside_live_mode(mode: Mode) -> None:
     assert not capabilities_for(mode, {(ChainId(1), SenderRole.URGENT): key}).sends
 
 
+@pytest.mark.slow
 async def test_a_transient_error_does_not_use_up_a_cooldown() -> None:
     config = {"max_volume": 10**12, "window_ms": 60_000}
     spec = PolicySpec("liquidation", "policies.liquidation:Liquidation", config, budget_ms=5_000)
@@ -113,6 +114,7 @@ async def test_a_transient_error_does_not_use_up_a_cooldown() -> None:
     assert after.decisions == tuple(straight)
 
 
+@pytest.mark.slow
 async def test_a_parameter_change_invalidates_what_was_planned() -> None:
     host = PolicyHost(PolicySpec("Honest", plugin("Honest"), budget_ms=5_000))
     view = market_view(1, accounts=1)

@@ -101,6 +101,7 @@ def changed(plan: Plan, change: Callable[[Plan], Any]) -> Plan:
     return altered
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "why"),
     [

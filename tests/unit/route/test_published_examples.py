@@ -38,6 +38,7 @@ def test_published_examples(problem: Problem, printed: str) -> None:
     assert solution.shortfall <= 1e-6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_dual_gap_on_pools(seed: int) -> None:
     solution = solve_dual(market_of(route_markets.network(300 * (seed + 1), 20 + 10 * seed, seed)))

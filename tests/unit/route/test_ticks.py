@@ -60,6 +60,7 @@ def test_a_larger_swap_returns_more_at_a_worse_price(
         ) * more
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 30), st.integers(31, 60), st.integers(10**6, 10**24))
 def test_a_quote_over_tick_pools_is_exact_and_bounded(seed: int, other: int, amount: int) -> None:

@@ -38,6 +38,7 @@ def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> ClearingEnv:
     return env
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
 @pytest.mark.parametrize(("lag_s", "a_second"), [(0, 1), (1_200, 1), (1_200, 4), (10, 4)])
 def test_decisions_do_not_expire_early_when_finality_lags(
@@ -53,6 +54,7 @@ def test_decisions_do_not_expire_early_when_finality_lags(
     assert env.balance(ALICE, A) == 90 * USD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
 @pytest.mark.parametrize("a_second", [4, 1, Fraction(1, 12)])
 def test_a_decision_that_keepers_dropped_is_rejected_on_chain(

@@ -60,6 +60,7 @@ def _cause(network, kind, chain, numbers):
             network.chains[chain].add_realised(account, -200 * USD)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Award", "Credit", "Release", "Transfer"])
 def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind):
     network = small_queues
@@ -90,6 +91,7 @@ def test_a_large_withdrawal_precedes_a_flood_of_small_ones():
     assert trader(600) in {fields(decision)[0] for decision in network.snapshot.decisions}
 
 
+@pytest.mark.slow
 def test_large_requests_that_are_always_refused_do_not_starve_a_small_one():
     network, refused = SlowNetwork(30), 2 * MAX_EVALUATED
     for account in map(trader, range(refused)):

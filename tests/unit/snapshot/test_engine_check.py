@@ -40,6 +40,7 @@ def break_engine(monkeypatch, damage):
     return calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [
@@ -61,6 +62,7 @@ def test_a_mismatch_is_reported_and_the_reference_engine_takes_over(monkeypatch,
     assert not expected[-1].book.mismatch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(0, TRADERS, 5))
 def test_an_account_that_only_the_columns_call_unhealthy_gets_no_task(monkeypatch, index):
     healthy, faulty = network(), network()
@@ -69,6 +71,7 @@ def test_an_account_that_only_the_columns_call_unhealthy_gets_no_task(monkeypatc
     assert falling(faulty) == expected
 
 
+@pytest.mark.slow
 def test_the_sample_reaches_every_account(monkeypatch):
     env = network()
     break_engine(monkeypatch, lambda columns: columns.values[EQUITY].put(7, 5))

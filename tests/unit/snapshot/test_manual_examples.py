@@ -1,5 +1,7 @@
 """The rules give the figures of the examples in docs/explanation/margin.md and clearing.md."""
 
+import pytest
+
 from keeper.common.units import PPM, symbol
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
@@ -124,6 +126,7 @@ def test_the_largest_credit_on_ether():
     assert_says("clearing", "$10,000 of WETH back $6,751")
 
 
+@pytest.mark.slow
 def test_who_pays_a_loss():
     env = example(1_820)
     liquidate_and_settle(env)

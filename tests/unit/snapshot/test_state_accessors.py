@@ -128,6 +128,7 @@ def faults(module: str, source: str) -> Iterator[str]:
                 yield f"{module}:{node.lineno} fetches {ast.unparse(key)}; call its accessor"
 
 
+@pytest.mark.slow
 def test_no_module_fetches_or_decodes_the_state_of_another():
     found = [
         fault

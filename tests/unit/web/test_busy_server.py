@@ -2,6 +2,7 @@
 
 from contextlib import AsyncExitStack
 
+import pytest
 import trio
 
 from keeper.web.server import MAX_CLIENTS, REQUEST_TIMEOUT_S, Response, Server
@@ -21,6 +22,7 @@ async def test_headers_never_arrive_without_their_body(mock_clock, nursery):
     assert answer.endswith(b"whole")
 
 
+@pytest.mark.slow
 async def test_idle_connections_keep_no_request_waiting(mock_clock, nursery):
     """The clock stands still, so no idle connection times out."""
     server = Server("127.0.0.1", 0, {"/": lambda _: Response(b"served")})

@@ -105,6 +105,7 @@ async def three_requests(client, answer):
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [429, 503])
 @pytest.mark.parametrize("client", CLIENTS, indirect=True)
 async def test_every_client_obeys_a_retry_after(client, status):

@@ -33,6 +33,7 @@ def status(port: int, path: str, host: str) -> int:
             return error.code
 
 
+@pytest.mark.slow
 async def test_an_unknown_host_header_gets_only_the_scraper_routes() -> None:
     routes = {path: lambda _: Response(b"{}") for path in ("/status", "/metrics")}
     async with running(Server("127.0.0.1", free_port(), routes, ("Keeper.Example",))) as port:
@@ -53,6 +54,7 @@ async def test_an_unknown_host_header_gets_only_the_scraper_routes() -> None:
             assert code == expected, host
 
 
+@pytest.mark.slow
 async def test_a_stream_ends_when_its_client_disconnects_or_stalls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -82,6 +84,7 @@ async def test_a_stream_ends_when_its_client_disconnects_or_stalls(
             await stream.aclose()
 
 
+@pytest.mark.slow
 async def test_a_failing_route_is_logged_and_does_not_stop_the_server() -> None:
     async def failing_feed(send: Send) -> None:
         raise KeyError("missing")
@@ -98,6 +101,7 @@ async def test_a_failing_route_is_logged_and_does_not_stop_the_server() -> None:
     assert [entry["event"] for entry in logs] == ["http_route_failed", "http_stream_failed"]
 
 
+@pytest.mark.slow
 async def test_a_stream_beyond_the_limit_gets_status_503(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "MAX_STREAMS", 1)
 

@@ -137,11 +137,13 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 @each_client
 def test_a_certificate_of_a_private_authority_is_accepted(client, tmp_path, monkeypatch):
     assert reaches(client, Authority.server, tmp_path, monkeypatch)
 
 
+@pytest.mark.slow
 @each_client
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_wrong_certificate_gets_no_request(client, fault, tmp_path, monkeypatch):

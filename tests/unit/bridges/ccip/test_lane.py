@@ -109,6 +109,7 @@ def test_a_healthy_lane_is_open_and_has_one_read_per_reply() -> None:
     assert LANE.address(OUT) == HERE.pool
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crossing", [OUT, BACK])
 def test_a_missing_truncated_or_wrong_reply_is_a_fault(crossing: Crossing) -> None:
     ends = (HERE, THERE) if crossing == OUT else (THERE, HERE)
@@ -127,6 +128,7 @@ def test_a_missing_truncated_or_wrong_reply_is_a_fault(crossing: Crossing) -> No
         assert (terms.capacity, bool(terms.fault)) == (0, True)
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(healthy_replies(HERE, THERE)) - 6), st.binary(max_size=400))
 def test_random_replies_give_a_fault_and_never_an_exception(place: int, noise: bytes) -> None:
     good = healthy_replies(HERE, THERE)
@@ -163,6 +165,7 @@ def test_the_capacity_is_the_most_that_the_pool_takes(
         assert (most + 1) - (most + 1) * bps // 10_000 > room
 
 
+@pytest.mark.slow
 def test_a_list_that_decodes_to_a_huge_size_is_rejected() -> None:
     good, size = healthy_replies(HERE, THERE), 4_000
     blob = (60_000).to_bytes(32, "big") + bytes(60_000)

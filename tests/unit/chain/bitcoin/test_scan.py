@@ -6,6 +6,8 @@ from random import Random
 from types import SimpleNamespace
 from unittest.mock import patch
 
+import pytest
+
 from keeper.chain.bitcoin import scan
 from keeper.chain.bitcoin.headers import BitcoinHeader
 from keeper.chain.bitcoin.ledger import BitcoinLedger, NewKey, NewOwner, WithdrawalRequest
@@ -14,6 +16,7 @@ from tests.support.bitcoin.daemon import NETWORK, mined
 from tests.support.bitcoin.model import ACCOUNTS, CHAIN, COIN, KEYS, LTC, OWNERS, VAULT, CoinEnv
 
 
+@pytest.mark.slow
 def test_a_restart_replays_only_the_newest_blocks(monkeypatch):
     monkeypatch.setattr(scan, "SAVE_BLOCKS", 100)
     env, draw, header = CoinEnv(), Random(1), BitcoinHeader.of(NETWORK.genesis)

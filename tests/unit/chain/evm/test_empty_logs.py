@@ -210,6 +210,7 @@ class OddNode(Node):
         return math.inf
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "answer", "one_s", "all_s"),
     [

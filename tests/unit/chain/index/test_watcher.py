@@ -289,6 +289,7 @@ async def test_a_restart_begins_where_the_newest_archived_view_was_cut(cut: str,
     assert await indexed(watcher, 15) == list(range(7 if cut == "there" else 15, 16))
 
 
+@pytest.mark.slow
 async def test_a_restart_needs_no_endpoint_for_stored_events(tmp_path: Path) -> None:
     """A chain that is down does not block the others, because its last agreed state is on disk."""
     store, chain = Store(tmp_path / "keeper.db"), Chain()

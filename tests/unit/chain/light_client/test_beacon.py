@@ -34,6 +34,7 @@ def client(env):
     return env.client()
 
 
+@pytest.mark.slow
 def test_a_finalized_header_follows_the_committee_through_three_periods(
     env: BeaconEnv, client
 ) -> None:
@@ -48,6 +49,7 @@ def test_a_finalized_header_follows_the_committee_through_three_periods(
     assert client.current.raw == env.beacon.committee(client.period).public.raw
 
 
+@pytest.mark.slow
 def test_the_mainnet_committee_of_512(env: BeaconEnv) -> None:
     big = BeaconEnv(512)
     big.grow(30)

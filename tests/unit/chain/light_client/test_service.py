@@ -61,6 +61,7 @@ async def test_the_service_follows_over_periods_and_anchors_the_newest_final_blo
         env.grow(7)
 
 
+@pytest.mark.slow
 async def test_the_service_catches_up_after_a_long_downtime(env: BeaconEnv) -> None:
     service = await _started(env)
     env.grow(64 * 5 + 20)
@@ -164,6 +165,7 @@ async def test_a_silent_node_stays_reported_during_the_next_poll(
     assert "does not answer" in service.last_error
 
 
+@pytest.mark.slow
 async def test_no_update_beyond_the_current_period_is_requested(env):
     async def updates(first, count, size):
         assert first + count - 1 <= env.beacon.spec.period(env.now)
@@ -198,6 +200,7 @@ async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) ->
     assert service.last_error == ""
 
 
+@pytest.mark.slow
 async def test_a_restart_resumes_from_the_stored_state(env: BeaconEnv) -> None:
     """The old root's bootstrap is no longer served, and a period has passed."""
     store, root = Store(":memory:"), env.final().root
@@ -250,6 +253,7 @@ async def test_an_equivocation_is_remembered_across_a_restart(env: BeaconEnv) ->
     assert again.anchor() == service.anchor()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("column", ["header", "current", "next", "first"])
 async def test_a_corrupt_row_is_discarded(env: BeaconEnv, column: str) -> None:
     store, root = Store(":memory:"), env.final().root

@@ -29,6 +29,7 @@ def error_of(folder, *options):
     return CliRunner().invoke(app, ["devnet", "up", "--dir", str(folder), *options]).exception
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
@@ -48,23 +49,27 @@ def test_the_cause_and_a_way_to_start_anew_are_named(tmp_path, stopped, options,
     assert [path.name for path in tmp_path.iterdir()] == [control.SETUP]
 
 
+@pytest.mark.slow
 def test_a_port_in_use_is_named(tmp_path, stopped):
     port = stopped.keepers[0][0]
     with socket.create_server(("127.0.0.1", port)):
         assert f"port {port}, which is in use" in str(error_of(tmp_path))
 
 
+@pytest.mark.slow
 def test_a_running_devnet_is_not_started_twice(tmp_path, stopped):
     with control.running(tmp_path):
         assert "a devnet is running in this directory" in str(error_of(tmp_path))
 
 
+@pytest.mark.slow
 def test_status_names_the_command_that_continues_a_devnet(tmp_path, stopped):
     control.write_chains(tmp_path, {}, ())
     error = CliRunner().invoke(app, ["devnet", "status", str(tmp_path)]).exception
     assert error.remedy == f"continue it: keeper devnet up --dir {tmp_path}"
 
 
+@pytest.mark.slow
 def test_the_removal_of_a_directory_without_a_devnet_is_not_advised(tmp_path):
     (tmp_path / "notes.txt").touch()
     assert error_of(tmp_path).remedy == "choose another --dir"

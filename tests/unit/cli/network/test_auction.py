@@ -78,6 +78,7 @@ def test_account_show_prints_legs_margin_and_certainty(home: Path) -> None:
     assert {leg["kind"] for leg in value["legs"]} == {"collateral", "perp"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("age_s", "stale"), [(3, False), (90, True)])
 def test_an_old_view_is_shown_with_a_warning(home, monkeypatch, age_s, stale):
     tick = certified_state.load_state(home).view.header.tick
@@ -195,6 +196,7 @@ def challenge_selector() -> bytes:
     return keccak(f"challenge({types})".encode())[:4]
 
 
+@pytest.mark.slow
 def test_unknown_names_are_errors_with_a_remedy(home: Path) -> None:
     wrong = (
         ("network", "auction", "show", "ff" * 9),

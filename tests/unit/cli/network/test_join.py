@@ -31,6 +31,7 @@ def run_join(tmp_path, monkeypatch):
     return lambda *options: CliRunner().invoke(join.app, [str(tmp_path), *options]).exception
 
 
+@pytest.mark.slow
 def test_rpc_replaces_the_devnets_endpoints_of_one_chain(run_join, tmp_path):
     assert run_join("--rpc", f"{CHAIN}={PROXY}") is None
     assert config.load(tmp_path / "joiner").endpoints == {1: (HUB_URL,), CHAIN: (PROXY,)}
@@ -39,11 +40,13 @@ def test_rpc_replaces_the_devnets_endpoints_of_one_chain(run_join, tmp_path):
     assert "another --rpc" in str(run_join("--rpc", f"1={PROXY}"))
 
 
+@pytest.mark.slow
 def test_rpc_for_an_unknown_chain_creates_no_home(run_join, tmp_path):
     assert "no chain 77" in str(run_join("--rpc", f"77={PROXY}"))
     assert not (tmp_path / "joiner").exists()
 
 
+@pytest.mark.slow
 def test_a_joiner_uses_the_devnets_light_clients(run_join, tmp_path):
     root = Root.parse("0x" + "11" * 32)
     client = LightClientConfig(
@@ -55,6 +58,7 @@ def test_a_joiner_uses_the_devnets_light_clients(run_join, tmp_path):
     assert config.load(tmp_path / "joiner").light_client == {1: client}
 
 
+@pytest.mark.slow
 def test_a_routing_policy_gets_the_filler_of_its_backtest(run_join, tmp_path):
     assert run_join("--policy", "routing") is None
     joiner = config.load(tmp_path / "joiner")

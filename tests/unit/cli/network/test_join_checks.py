@@ -89,6 +89,7 @@ def test_no_bond_is_posted_if_the_keeper_cannot_run(tmp_path, monkeypatch, bond)
     bond.assert_not_called()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tuned", "policy"), [("", "pacing"), ("[policy.liquidation]\nmin_profit = 5\n", "closer")]
 )

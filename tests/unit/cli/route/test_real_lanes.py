@@ -65,6 +65,7 @@ def test_a_free_detour_is_taken_only_if_it_saves_its_gas(tmp_path, dollars, opti
     assert len(quoted["plan"]["hops"]) == hops
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("dollars", "hops"), [(100, 2), (50_000, 3)])
 def test_a_purchase_uses_a_second_pool_only_if_that_saves_its_gas(tmp_path, dollars, hops):
     pool = {"chain": BASE, "assets": ["USDC", "WETH"], "fee_ppm": 500}

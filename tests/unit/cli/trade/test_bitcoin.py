@@ -138,6 +138,7 @@ def test_an_address_is_shown_only_from_a_recent_state_and_its_descriptor_is_kept
     assert (show().stdout, "900 s old" in str(show().exception)) == ("", True)
 
 
+@pytest.mark.slow
 def test_an_exit_key_is_encrypted_and_can_be_shown_again(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("keeper.cli.common.passwords._has_terminal", lambda: False)
 

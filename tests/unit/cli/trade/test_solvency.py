@@ -181,6 +181,7 @@ def test_a_second_request_keeps_the_earlier_statement(tmp_path: Path) -> None:
     assert proved.exit_code == 0, proved.output
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("node")
 @pytest.mark.parametrize(
     ("network", "active", "key", "fault"),

@@ -111,6 +111,7 @@ def test_other_programs_can_read_but_not_write_a_held_database(tmp_path: Path) -
     editor.close()
 
 
+@pytest.mark.slow
 def test_the_wal_of_a_held_database_is_checkpointed(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
         store.hold_write_lock()
@@ -120,6 +121,7 @@ def test_the_wal_of_a_held_database_is_checkpointed(tmp_path: Path) -> None:
         assert (tmp_path / "keeper.db-wal").stat().st_size < 6_000_000  # 12 MB were written
 
 
+@pytest.mark.slow
 def test_a_wal_that_a_reader_keeps_growing_is_reported_and_shrinks_afterwards(tmp_path):
     def write(count, size):
         for _ in range(count):

@@ -165,6 +165,7 @@ def test_an_unsettled_result_is_a_leg_until_it_is_cleared() -> None:
     assert unsettled(SPEC_B, before[B], cleared) == {}
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.binary(min_size=32, max_size=32), st.integers(-(2**100), 2**100)),
     st.integers(0, 2**63),

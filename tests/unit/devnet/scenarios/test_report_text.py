@@ -70,6 +70,7 @@ def report_keys(module: str) -> set[str]:
     return keys - set(VERDICT_KEYS)
 
 
+@pytest.mark.slow
 def test_every_figure_of_every_scenario_has_a_label():
     assert SCENARIOS.keys() == MODULES.keys() | {"idle"}
     for scenario, module in MODULES.items():

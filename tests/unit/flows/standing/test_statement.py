@@ -184,6 +184,7 @@ def test_files_of_two_signers_are_indistinguishable() -> None:
             assert 30 < high < 70, "four standard deviations around 50"
 
 
+@pytest.mark.slow
 def test_the_candidate_list_does_not_identify_the_signer() -> None:
     large = sheet(600, rich=400)
     files = [

@@ -132,6 +132,7 @@ async def test_accounts_are_still_read_when_the_keepers_own_balance_is_not(autoj
     assert all(cause.startswith("its balance cannot be read: ") for cause in causes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_s", [0, -600, 600])
 async def test_a_withdrawn_reserve_is_noticed_whatever_the_clock_does(
     autojump_clock, monkeypatch, step_s

@@ -40,6 +40,7 @@ async def test_reports_name_the_venue_and_the_direction(autojump_clock):
             assert "% against it" in GuardDashboard(guard, EventLog(store)).status_sentence()
 
 
+@pytest.mark.slow
 async def test_a_command_or_a_restart_uses_the_levels_of_the_running_guard(autojump_clock):
     def reports(guard):
         status = guard.statuses()[1]

@@ -65,6 +65,7 @@ async def test_a_member_reports_the_worst_prices_of_four_seconds(autojump_clock)
         assert books.prices() == ((ETH, 2_900 * E8, 2_900 * E8),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("halted", ["coinbase", "bitstamp", "crypto.com"])
 async def test_heartbeats_and_repeated_books_keep_no_price_alive(autojump_clock, halted):
     prices = each(3_000)
@@ -81,6 +82,7 @@ async def test_heartbeats_and_repeated_books_keep_no_price_alive(autojump_clock,
         assert not alerts(books)
 
 
+@pytest.mark.slow
 async def test_connections_last_until_an_exchange_asks_for_a_new_one(autojump_clock):
     opened, prices = [], {"ETH": 3_000 * E8}
     with patch.object(stand_in_books.EXCHANGES["bitstamp"], "MAINTENANCE_S", 100):
@@ -92,6 +94,7 @@ async def test_connections_last_until_an_exchange_asks_for_a_new_one(autojump_cl
     assert sorted(opened) == sorted([*BOOK_EXCHANGES, "bitstamp"])
 
 
+@pytest.mark.slow
 async def test_an_unlisted_coin_disturbs_no_other_and_is_rarely_asked_for(autojump_clock):
     opened = []
     async with reading({"ETH": 3_000 * E8}, (ETH, ODD), opened) as books:

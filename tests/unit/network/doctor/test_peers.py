@@ -28,6 +28,7 @@ def test_loopback_is_bad_unless_the_whole_network_is_local(p2p, rpc, grades):
     assert [finding.grade for finding in peers.loopback(settings)] == grades
 
 
+@pytest.mark.slow
 async def test_a_peer_dials_back_while_the_node_is_stopped(nursery):
     helper = Libp2pNetwork(bytes(32), "/ip4/127.0.0.1/tcp/0")
     listen, closed = (f"/ip4/127.0.0.1/tcp/{free_port()}" for _ in range(2))

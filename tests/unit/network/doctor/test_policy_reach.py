@@ -52,6 +52,7 @@ def failures(settings, status=None, network=NETWORK):
     return " ".join(finding.message for finding in findings if finding.grade is Grade.FAILURE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "text"),
     [
@@ -67,6 +68,7 @@ def test_a_live_policy_that_can_never_act_is_a_failure(tmp_path, change, text):
     assert not failures(settings_of(tmp_path, change, mode="shadow"))
 
 
+@pytest.mark.slow
 def test_policies_that_can_act_pass(tmp_path):
     policy = tmp_path / "mine.py"
     policy.write_text(
@@ -86,6 +88,7 @@ def test_a_hedging_policy_without_a_venue_is_a_failure(tmp_path):
     assert not failures(settings, {"hedging": {"warnings": []}}, network)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_terminal", "answer", "lacks"), [(False, True, 3), (True, False, 3), (True, True, None)]
 )

@@ -96,6 +96,7 @@ async def test_won_awards_go_first_and_concurrent_executions_are_limited(autojum
     assert [call.args[2].status for call in reported.call_args_list] == [Status.REVERTED] * count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ranks", "cause", "reverts", "attempts", "status"),
     [

@@ -66,6 +66,7 @@ async def test_an_order_is_filled_once_there_is_a_price(autojump_clock: object) 
     assert await run(venue, 3) == [account_id(2)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [0, 10 * BATCH_SIZE])
 async def test_an_order_without_a_fee_is_filled_as_soon_as_another_waits_behind_it(
     autojump_clock: object, others: int
@@ -162,6 +163,7 @@ class IdleRollup(Venue):
             self.emit(bytes(32), account_id(9), 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase_s", [1, 9, 17])
 @pytest.mark.parametrize("in_reorg", [False, True])
 async def test_the_first_order_after_a_pause_is_filled_at_the_next_head(
@@ -181,6 +183,7 @@ async def test_the_first_order_after_a_pause_is_filled_at_the_next_head(
     assert venue.sent
 
 
+@pytest.mark.slow
 async def test_the_requests_of_an_idle_member(autojump_clock: object) -> None:
     """The member's other work takes about 55,000 of its 75,000 requests a day."""
     venue = IdleRollup()

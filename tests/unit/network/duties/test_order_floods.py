@@ -76,6 +76,7 @@ async def last_fill_s(owners, dollars, crowd_dollars):
     return max(sent_at.get(account_id(number), 1e9) for number in owners) - began - PRICED_AFTER_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owners", "dollars", "crowd_dollars"),
     [(1, 2_000_000, 1), (1, 2_000_000, 50), (1, 100, 1), (16, 2_000, 1)],
@@ -225,6 +226,7 @@ async def test_an_unpaid_order_has_the_cap_of_the_trigger_behind_it(autojump_clo
     assert (1, 0.05) in await venue.run(9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "use", "hurried_s"),
     [

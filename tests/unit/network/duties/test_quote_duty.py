@@ -163,6 +163,7 @@ def test_a_venue_with_another_order_delay_gets_no_quotes():
     assert (quoted_chains(SETTING.network), quoted_chains(other)) == ([VENUE_SPEC], [])
 
 
+@pytest.mark.slow
 async def test_an_order_behind_thousands_of_small_ones_is_filled_with_a_member_down(autojump_clock):
     async with running() as life:
         life.stop(0)
@@ -174,6 +175,7 @@ async def test_an_order_behind_thousands_of_small_ones_is_filled_with_a_member_d
         assert life.chain.fills[account][0] <= 4 + TURN_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_each_order_gets_one_quote_and_each_quote_is_sent_in_time(autojump_clock, seed):
     """A new epoch restarts all members' duties, and a state sync one member's."""

@@ -103,6 +103,7 @@ async def test_a_halted_chain_delays_no_decision_of_another(autojump_clock):
     assert keeper.lookups == 48
 
 
+@pytest.mark.slow
 async def test_a_backlog_that_awaits_finality_does_not_delay_a_takeover(autojump_clock):
     *executed, new = (void(number) for number in range(1_001))
     keeper = Keeper([*executed, new])
@@ -141,6 +142,7 @@ def award(number, chain, ranks):
     return OpenAward(task, task_id, ranks, 1, 1, 2, 10, 4, 16, 76), decision
 
 
+@pytest.mark.slow
 async def test_a_runner_up_simulates_only_the_awards_that_no_log_shows_as_executed(autojump_clock):
     halted = [award(number, HALTED, (ME, WINNER)) for number in range(100)]
     ranked = [award(number, CHAIN, (WINNER, ME)) for number in range(1_000)]

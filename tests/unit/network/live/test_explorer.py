@@ -42,6 +42,7 @@ def terminal_line(entry) -> str:
     return line.strip().partition(" Net so far")[0]
 
 
+@pytest.mark.slow
 async def test_a_wallet_finds_its_liquidation_on_a_keeper_that_did_not_win_it(page):
     page.liquidate(1_850, RIVAL)
     chain, account = page.env.chains[B], page.liquidated
@@ -70,6 +71,7 @@ async def test_a_wallet_finds_its_liquidation_on_a_keeper_that_did_not_win_it(pa
     )
 
 
+@pytest.mark.slow
 async def test_a_bad_debt_is_found_after_its_account_has_left_the_snapshot(page):
     page.liquidate(1_700, RIVAL)
     loss = -page.env.chains[B].realised[page.liquidated]
@@ -85,6 +87,7 @@ async def test_a_bad_debt_is_found_after_its_account_has_left_the_snapshot(page)
     assert (margin["legs"], margin["equity_uusd"]) == ([], None)
 
 
+@pytest.mark.slow
 async def test_a_keeper_finds_its_lost_bid_with_the_reason(page):
     page.liquidate(1_850, RIVAL)
     (auction,) = (await search(page, ME))["auctions"]
@@ -100,6 +103,7 @@ def test_a_higher_bid_that_lost_has_the_cause_of_the_rules():
     assert explorer.bid_reason(record, ME).startswith("The rules set the bid aside")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closes", [True, False])
 async def test_an_event_follows_the_effect_and_has_the_words_of_the_terminal(page, closes):
     award = page.award(1_850)
@@ -117,6 +121,7 @@ async def test_an_event_follows_the_effect_and_has_the_words_of_the_terminal(pag
     assert (row["closed_nothing"], row["stage"] == "settled") == (not closes, not closes)
 
 
+@pytest.mark.slow
 async def test_a_penalty_is_an_event_once_it_has_left_the_bond(page):
     income = page.event_log.income
     income.book(native_cost(IncomeKind.PENALTIES, b"block", "", A, 10**16))
@@ -128,6 +133,7 @@ async def test_a_penalty_is_an_event_once_it_has_left_the_bond(page):
     assert (event["text"] + ".", event["uusd"]) == (terminal_line(penalty), -30 * USD)
 
 
+@pytest.mark.slow
 async def test_a_deposits_transaction_finds_its_account(page):
     page.env.deposit(trader(0), A, USD)
     page.view()
@@ -135,6 +141,7 @@ async def test_a_deposits_transaction_finds_its_account(page):
     assert [one["id"] for one in found["accounts"]] == ["0x" + trader(0).hex()]
 
 
+@pytest.mark.slow
 async def test_old_auctions_come_in_pages_and_the_reach_follows_those_that_are_dropped(
     page, monkeypatch
 ):
@@ -151,6 +158,7 @@ async def test_old_auctions_come_in_pages_and_the_reach_follows_those_that_are_d
     assert AuctionHistory(page.store).since_ms == first["since_ms"] == dropped["at_ms"] + 1
 
 
+@pytest.mark.slow
 async def test_a_liquidation_in_missed_views_is_found_and_its_unseen_payment_is_not_denied(page):
     env, award = page.env, page.award(1_850, RIVAL)
     env.chains[B].table = env.chains[B].table.with_folded(bytes(32), 0)
@@ -165,6 +173,7 @@ async def test_a_liquidation_in_missed_views_is_found_and_its_unseen_payment_is_
     assert auction["liquidation"]["size"] != "0"
 
 
+@pytest.mark.slow
 async def test_missed_views_are_named(page):
     page.env.view()
     page.env.view()
@@ -173,6 +182,7 @@ async def test_missed_views_are_named(page):
     assert page.live_page.sections()["ranking"]["missed_views"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "before"),
     [
@@ -188,6 +198,7 @@ async def test_a_bad_search_gets_a_clear_error(page, text, before):
     assert (await search(page, text, before))["error"].startswith("Give a wallet's address")
 
 
+@pytest.mark.slow
 async def test_searches_take_turns(page):
     began = trio.current_time()
     async with trio.open_nursery() as nursery:

@@ -157,6 +157,7 @@ def test_no_bid_is_shown_before_the_award_even_if_a_rival_has_revealed(env):
     assert b"17171717" in json_response(env.rows()).body
 
 
+@pytest.mark.slow
 def test_a_missed_award_counts_its_penalty_once_it_is_taken(env):
     (task,) = env.fall()
     env.auction({FIRST: {task: 20 * USD}})
@@ -222,6 +223,7 @@ def test_a_restart_keeps_the_results_and_follows_every_running_auction(env):
     assert {one.task: one.outcome for one in env.ended} == dict.fromkeys(tasks, "executed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["executed", "missed"])
 def test_an_own_duty_ends_once_with_its_outcome_also_after_a_restart(outcome):
     class WatchedDuties(WatchedEnv, StandbyEnv):
@@ -273,6 +275,7 @@ def test_an_own_receipt_counts_once_and_not_at_all_after_a_reorg(env, is_final):
     assert env.income.net() == env.chains[B].realised.get(env.network.account(FIRST), 0)
 
 
+@pytest.mark.slow
 def test_a_penalty_that_was_taken_while_the_keeper_was_stopped_is_booked(env):
     (task,) = env.fall()
     env.auction({FIRST: {task: 20 * USD}})

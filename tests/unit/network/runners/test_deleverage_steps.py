@@ -5,6 +5,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
+import pytest
+
 from keeper.common.legs import Leg, LegKind
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol
@@ -18,6 +20,7 @@ from tests.support.policies.scripted_policy import ScriptedPolicy, complete_roun
 ETH = symbol("ETH-USD")
 
 
+@pytest.mark.slow
 async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> None:
     ledger = TransactionLedger(Store(tmp_path / "keeper.db"))
     venue, account = NETWORK.chain(B).contract("Perps"), NETWORK.account(b"\1" * 20)

@@ -137,6 +137,7 @@ def test_nothing_is_known_between_epochs():
     assert {one.state for one in BacklogConditions(lambda: None).conditions()} == {State.UNKNOWN}
 
 
+@pytest.mark.slow
 def test_the_alert_names_a_chain_whose_blocks_are_too_slow_for_more_awards():
     network = SlowNetwork(FINAL_S, pool_usd=10**9)
     network.open_longs(160, at_risk=160)

@@ -23,6 +23,7 @@ def sentences(page: DashboardFixture) -> tuple[str, str]:
     return sections["verdict"]["why"], sections["network"]["say"]
 
 
+@pytest.mark.slow
 def test_the_headline_does_not_count_a_member_that_cannot_be_reached(tmp_path):
     page = DashboardFixture(tmp_path)
     assert sentences(page)[0] == "It is member 0 of the committee. 4 of 4 members agree."
@@ -32,6 +33,7 @@ def test_the_headline_does_not_count_a_member_that_cannot_be_reached(tmp_path):
     assert network.startswith(AT_RISK)
 
 
+@pytest.mark.slow
 def test_a_member_that_signs_certificates_and_does_not_vote_is_not_counted(tmp_path):
     page = DashboardFixture(tmp_path)
     page.work.session.missing_votes = lambda: {2: "member 2 does not vote"}
@@ -41,6 +43,7 @@ def test_a_member_that_signs_certificates_and_does_not_vote_is_not_counted(tmp_p
     assert page.overview.verdict(page.now).state == "soon"
 
 
+@pytest.mark.slow
 async def test_the_verdict_is_not_fine_without_a_recent_poll(tmp_path, autojump_clock):
     page = DashboardFixture(tmp_path)
     assert page.overview.verdict(page.now).state == "unknown"
@@ -51,6 +54,7 @@ async def test_the_verdict_is_not_fine_without_a_recent_poll(tmp_path, autojump_
     assert page.overview.verdict(page.now).state == "act"
 
 
+@pytest.mark.slow
 def test_a_bid_that_is_left_out_has_the_gas_balances_read_again(tmp_path):
     page = DashboardFixture(tmp_path)
     for unfunded in (0, 1, 1):
@@ -73,6 +77,7 @@ def test_the_headline_does_not_count_a_connected_member_that_signs_nothing(tmp_p
     assert network.startswith(text)
 
 
+@pytest.mark.slow
 def test_a_keeper_keeps_its_name_when_its_member_number_changes(tmp_path):
     page = DashboardFixture(tmp_path)
     members = page.dashboard.sections(page.now)["network"]["members"]
@@ -82,6 +87,7 @@ def test_a_keeper_keeps_its_name_when_its_member_number_changes(tmp_path):
     assert page.dashboard.name() == "Keeper 0x6464…6464, live mode"
 
 
+@pytest.mark.slow
 def test_the_history_names_a_breaker_in_words_and_its_reset_in_the_past_tense(tmp_path):
     page, trips = (
         DashboardFixture(tmp_path),
@@ -107,6 +113,7 @@ def test_every_breaker_and_scope_has_a_name():
     assert subject_text("curse chain:8453") == "finality violation on Base"
 
 
+@pytest.mark.slow
 def test_the_api_and_the_dashboard_show_each_pools_rate_and_yield(tmp_path):
     page = DashboardFixture(tmp_path, traders=1)  # its position of $8,000 reserves $4,000
     env, keys = page.env, ("utilization_ppm", "borrowing_rate_ppm", "yield_ppm")

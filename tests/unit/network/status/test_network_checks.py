@@ -115,6 +115,7 @@ def test_a_member_is_told_while_few_blocks_have_its_observation(page) -> None:
     assert "observations" not in kinds(page, 0)
 
 
+@pytest.mark.slow
 def test_a_full_list_of_answers_raises_an_alert(page) -> None:
     newest = page.snapshots.newest
     for count, expected in ((16_384, {"answers_full"}), (16_383, set())):
@@ -251,6 +252,7 @@ def test_a_member_that_must_not_vote_is_not_ready_and_says_so(page) -> None:
     assert kinds(page, 0) == {"held_back"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("final_age_s", "grade"), [(None, Grade.WARNING), (1, Grade.WARNING), (99, Grade.FAILURE)]
 )

@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from keeper.common.storage.store import Store
 from keeper.guard.dashboard.sections import GuardDashboard
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
@@ -29,6 +31,7 @@ def test_added_collateral_is_not_announced_as_repaid() -> None:
     assert "added as collateral" in str(event_log.newest(1))
 
 
+@pytest.mark.slow
 def test_old_rescues_are_not_announced_at_startup() -> None:
     event_log = EventLog(Store(":memory:"))
     old, new = (

@@ -520,6 +520,7 @@ async def test_a_malformed_contract_response_does_not_crash(
     assert by_check[f"chain_{A}"].grade is BAD
 
 
+@pytest.mark.slow
 def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
     code, rows = run_doctor(folder)
     assert code == 1

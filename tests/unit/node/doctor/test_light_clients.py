@@ -24,6 +24,7 @@ def spec(epoch):
     return {"data": {"GLOAS_FORK_EPOCH": epoch, "GLOAS_FORK_VERSION": VERSION}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("served", "epoch", "version", "grade", "text"),
     [
@@ -63,6 +64,7 @@ def chain():
     return beacon
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("situation", "grade", "text"),
     [

@@ -165,6 +165,7 @@ async def test_every_kind_of_condition_agrees_on_all_surfaces(
             }, name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["standalone", "member"])
 async def test_a_node_that_has_read_nothing_is_green_nowhere(
     node, tmp_path, monkeypatch, autojump_clock
@@ -223,6 +224,7 @@ def test_the_released_codes_keep_their_effect():
     assert codes(Readiness.NOTE, Readiness.MAY_FAIL) >= RELEASED_NOTES
 
 
+@pytest.mark.slow
 def test_every_kind_that_the_source_reports_has_a_row():
     reported = set()
     for path in (ROOT / "keeper").rglob("*.py"):

@@ -149,6 +149,7 @@ def test_only_a_message_without_an_answer_has_an_unknown_outcome(monkeypatch):
     assert outcomes == [MessageOutcome.FAILED, MessageOutcome.UNKNOWN, MessageOutcome.FAILED]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
 @pytest.mark.parametrize(
     "url",
@@ -163,6 +164,7 @@ async def test_a_mistyped_url_is_reported_without_its_token(url, caplog):
     assert "SECRET" not in f"{alert} {logs} {caplog.text}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failure", "late_s"), [(MessageOutcome.FAILED, 16), (MessageOutcome.UNKNOWN, 3_610)]
 )

@@ -1,5 +1,7 @@
 """Overdue work raises one alert for each cause, and never makes a keeper unready."""
 
+import pytest
+
 from keeper.common.condition import State
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
@@ -45,6 +47,7 @@ def test_an_alert_names_the_work_its_age_and_its_last_cause():
     assert [one.state for one in node.overdue.conditions()] == [State.OK]
 
 
+@pytest.mark.slow
 def test_a_flood_of_one_cause_hides_no_other_and_the_alerts_are_bounded():
     flood = [REFUSED._replace(id=at, cause=f"receiver 0x{at:040x} is blocked") for at in range(999)]
     node = Node(*flood, REFUSED)

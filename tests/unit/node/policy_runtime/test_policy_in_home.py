@@ -33,6 +33,7 @@ def test_the_home_has_what_the_working_directory_lacks(home):
         assert (spec.target, spec.config) == (f"{folder}/thrifty.py:Thrifty", {"share": 3})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "name", "cause"),
     [

@@ -172,6 +172,7 @@ STEPS = 40
 """More than a run has, so the last cases are not killed."""
 
 
+@pytest.mark.slow
 def test_the_steps_cover_the_whole_of_signing(tmp_path: Path) -> None:
     life = run(tmp_path / "whole.db", 0, asking(ROOTS[0]))
     assert [type(messages.decode(TAPROOT_SUITE, raw)) for raw in life.frames] == [
@@ -202,6 +203,7 @@ def test_killed_at_any_step_it_never_signs_two_digests_or_reuses_a_nonce(
     assert len(signed_digests([first, second, third], [ROOTS[0], ROOTS[1], ROOTS[0]])) == 1
 
 
+@pytest.mark.slow
 def test_without_its_lock_it_would_sign_two_digests(tmp_path: Path) -> None:
     """Control: with two separate databases, the check detects two signed digests."""
     other = Store(tmp_path / "1.db")

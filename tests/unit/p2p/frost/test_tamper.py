@@ -156,6 +156,7 @@ def decoded_or_blamed(raw: bytes) -> SigningMessage | None:
     return None
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_of_every_message_is_survived() -> None:
     """Bytes that still decode may do no harm: no exception, and no share for another digest."""
     base, _ = net_with_a_request()

@@ -132,6 +132,7 @@ async def test_a_full_queue_drops_its_oldest_messages_and_counts_them(autojump_c
         assert sender.drops() == {Reason.QUEUE_FULL: len(frames) - len(received)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bursts", "count", "size"), [(5, 140, 4), (1, 100, LIMITS.gossip_bytes)])
 async def test_publishing_stays_within_the_limits_of_an_origin(
     autojump_clock, bursts: int, count: int, size: int
@@ -224,6 +225,7 @@ def bid(number):
     return gossip(seed_of(BIDDER), Topic.BIDS, b"%d" % number, number)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remembered", [8, gossip_router.SEEN_PER_ORIGIN])
 @pytest.mark.parametrize("through", [BIDDER, 0], ids=["direct", "forwarded"])
 async def test_replayed_bids_neither_displace_new_ones_nor_cost_their_origin(

@@ -110,6 +110,7 @@ async def test_a_frame_that_never_ends_ends_the_connection(
     assert await end.ended() == pytest.approx(BODY_TIMEOUT_S)
 
 
+@pytest.mark.slow
 async def test_a_request_releases_its_stream_even_if_the_peer_never_closes_it(end: End) -> None:
     streams = weakref.WeakSet[Any]()
     for number in range(2, 42, 2):
@@ -300,6 +301,7 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock, n
     assert len(answers) == limits.follower_requests_at_once + 1, "a keeper is answered"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crowd", [4, 24])
 async def test_followers_that_take_every_place_do_not_keep_another_out(
     autojump_clock: MockClock, crowd: int

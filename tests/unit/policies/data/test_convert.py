@@ -24,6 +24,7 @@ def ticks_of(series, path, path_seed=None, needed=None):
     return list(load(path)[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path_seed", [None, 3])
 def test_a_range_keeps_its_prices_its_history_and_the_first_tick(tmp_path, path_seed):
     series = [series_of(600), series_of(200, 3 * MINUTE_MS, "BTC-USD")]
@@ -36,6 +37,7 @@ def test_a_range_keeps_its_prices_its_history_and_the_first_tick(tmp_path, path_
     assert len(cut) < len(whole) / 5
 
 
+@pytest.mark.slow
 def test_one_day_of_seven_years_is_converted(tmp_path):
     years, since = [series_of(7 * 365, DAY_MS)], START_MS + 2_000 * DAY_MS
     with pytest.raises(ValueError, match="choose a range with --from"):

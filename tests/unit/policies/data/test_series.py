@@ -319,6 +319,7 @@ def test_the_devnets_prices_come_from_the_same_reader(tmp_path: Path) -> None:
         read_series(tmp_path / "it")
 
 
+@pytest.mark.slow
 def test_the_published_series_read_as_they_are() -> None:
     series = shared_path("data/btc_coinbase_1h_2024.csv.xz")
     assert (only(series).market, len(only(series))) == ("BTC-USD", 6_115)

@@ -63,6 +63,7 @@ def test_a_fixed_bid_keeps_its_amount(tmp_path):
     assert logged.endswith("with $8.00 against $49.26. Another keeper bid more.")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rival", "cause"), [(4, "lowered"), (8, "lowered"), (9, "outbid")])
 def test_a_bid_that_outgrows_its_bond_is_outbid_only_by_a_higher_one(tmp_path, rival, cause):
     text, facts, logged, lost = told(auction(asked=8, rival=rival, bond=40), tmp_path)

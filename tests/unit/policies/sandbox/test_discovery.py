@@ -70,6 +70,7 @@ def test_a_sweep_restarts_if_the_code_has_changed(tmp_path: Path) -> None:
     assert len(digests) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Bloating, Crowding, Flooding])
 def test_an_answer_too_large_for_a_node_ends_a_trial(kind: type[Honest]) -> None:
     answer = PolicyCaller(kind(Config()), AuditHook()).decide(market_view(1))

@@ -66,6 +66,7 @@ def test_an_advance_without_a_price_prevents_no_credit(scene):
     assert (ALICE, 200 * USD) in [decision.fields[:2] for decision in decisions]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("views_between", range(6))
 @pytest.mark.parametrize(("loan", "served"), [(200, 2), (900, 1)])
 def test_a_loan_and_a_credit_are_both_served_only_if_both_are_backed(views_between, loan, served):

@@ -74,6 +74,7 @@ def test_a_gain_that_is_on_its_way_is_waited_for(env) -> None:
     assert env.wealth(ALICE) == 100 * USD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("won", [0, 1_500])
 def test_insurance_pays_the_net_loss_over_all_venues(env, won: int) -> None:
     env.deposit(HOUSE_A, A, 10_000 * USD)

@@ -43,6 +43,7 @@ def test_a_credit_or_a_position_needs_the_minimum(dollars, granted, env):
     assert (env.balance(BOB, A) == dollars * USD) == granted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lent", "part", "stays"), [(99, 0, 0), (100, 0, 1), (202, 500_000, 1), (198, 500_000, 0)]
 )

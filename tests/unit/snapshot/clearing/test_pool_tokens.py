@@ -173,6 +173,7 @@ def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
     assert after_gap == pytest.approx(15_000, abs=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("debt", [7_000, 4_000])
 def test_a_gain_that_secures_a_debt_is_not_paid_in_weth(debt):
     def keeps_the_difference(skip):
@@ -200,6 +201,7 @@ def winner(delay):
     return env
 
 
+@pytest.mark.slow
 def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():
     outcomes = set()
     for delay in range(4):
@@ -239,6 +241,7 @@ def deliver_transfers(env):
     env.run(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("price", "loan"), [(700, 0), (1_000, 2_000), (900, 2_000)])
 def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(price, loan):
     env = winner(0)
@@ -257,6 +260,7 @@ def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(pric
     assert figures() == pytest.approx(in_flight, abs=10 * USD)  # the haircut of the lent USDC
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("price", [1_800, 2_200])
 def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(price, env):
     env.request_pool(LENA, part=ALL)
@@ -277,6 +281,7 @@ def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens(env):
     assert not decode(env.snapshot.state.rules["transfer"]).owed_in_kind
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("views_in_queue", [0, 2])
 def test_a_stopped_payment_to_a_lender_is_made_again_in_the_same_tokens(views_in_queue):
     env = lent_pool(6 * COIN, rules=(*ClearingEnv.rules, VetoRule()))
@@ -298,6 +303,7 @@ def test_a_stopped_payment_to_a_lender_is_made_again_in_the_same_tokens(views_in
     assert held_by(env, LENA) == pytest.approx((20_000, 4), rel=1e-4)
 
 
+@pytest.mark.slow
 def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
     env = lent_pool(50 * COIN)
     env.deposit(HOUSE, A, -30_000 * USD)
@@ -406,6 +412,7 @@ def test_a_deposit_in_flight_buys_only_its_own_value(has_traded):
     assert LEO in shares.lenders
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_traded", [False, True])
 @pytest.mark.parametrize("in_flight", ["deposit", "withdrawal"])
 def test_a_leaving_lender_gets_its_share_whatever_is_in_flight(has_traded, in_flight):

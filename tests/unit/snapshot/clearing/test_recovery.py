@@ -76,6 +76,7 @@ def test_insurance_replaces_tokens_that_are_gone_only_after_the_recovery_period(
     assert (env.wealth(VICTIM), env.wealth(INSURANCE)) == (1_000 * USD, 4_000 * USD)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forged_credit", [False, True])
 def test_insurance_pays_no_trading_loss_of_a_suspect_during_the_recovery_period(forged_credit):
     env = robbed(1)

@@ -44,6 +44,7 @@ def answered(env: ClearingEnv, views: int, accounts: list[bytes]) -> set[bytes]:
     return served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("named", [False, True])
 def test_thousands_of_unservable_requests_starve_no_other(env, named) -> None:
     # an owner may choose any index, so small account ids cost a few hashes each
@@ -103,6 +104,7 @@ def test_answers_in_flight_per_account_are_bounded(env) -> None:
     assert len(env.snapshot.state.outstanding) == 1
 
 
+@pytest.mark.slow
 def test_a_busy_account_does_not_starve_the_settlement_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -123,6 +125,7 @@ def test_a_busy_account_does_not_starve_the_settlement_of_others(
     assert cleared == {*results, venue}
 
 
+@pytest.mark.slow
 def test_an_undeliverable_release_backs_off_exponentially(env) -> None:
     env.deposit(ALICE, A, 100 * USD)
     env.request_withdraw(ALICE, A, 10 * USD)

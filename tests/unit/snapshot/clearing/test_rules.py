@@ -152,6 +152,7 @@ def test_stable_asset_pays_first_then_the_other_at_a_discount(env) -> None:
     assert env.balance(HOUSE, A, WETH) == paid
 
 
+@pytest.mark.slow
 def test_a_loss_beyond_the_collateral_falls_on_insurance_and_then_on_profits(env) -> None:
     env.deposit(ALICE, A, 200 * USD)
     env.deposit(BOB, A, 1_000 * USD)

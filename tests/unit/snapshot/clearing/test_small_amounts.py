@@ -43,6 +43,7 @@ def bankrupt(other_position=0):
     return env
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dust", ["none", "deposit", "position", "insurance"])
 def test_dust_does_not_keep_a_bad_debt_open(dust):
     env = bankrupt(other_position=int(dust == "position"))
@@ -67,6 +68,7 @@ def test_a_position_that_is_worth_liquidating_still_postpones_the_write_off():
     assert 7_999 * USD < env.balance(INSURANCE, A) <= 8_000 * USD
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("minimum", "transfers"), [(0, 20), (USD, 2)])
 def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
     base = Parameters.devnet([A, B])

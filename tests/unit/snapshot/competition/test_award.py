@@ -264,6 +264,7 @@ def test_someone_elses_vector_wins_nothing(env) -> None:
     assert [fields(penalty)[1] for penalty in only(env, "Penalty")] == [K[1]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", range(5))
 def test_a_bond_that_is_unbonding_does_not_compete(status: int, env) -> None:
     env.bond(K[0], BOND, status)
@@ -491,6 +492,7 @@ def test_each_contract_generation_gets_its_own_award_format(
     assert call.data[:4].hex() == selector
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("halt_s", "charged"), [(20, 0), (0, 1)])
 def test_a_short_halt_of_the_chain_costs_the_winner_nothing(halt_s, charged, env) -> None:
     env.chains[B].elapse(300)  # the block rate is known

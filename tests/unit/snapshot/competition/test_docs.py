@@ -4,6 +4,8 @@ import ast
 from itertools import takewhile
 from pathlib import Path
 
+import pytest
+
 TESTS = Path(__file__).resolve().parents[3]
 PAGE = Path(__file__).with_name("attacks.md")
 HEAD = "| attack | answer | test | twin |"
@@ -49,10 +51,12 @@ def faults(text: str) -> list[str]:
     return problems
 
 
+@pytest.mark.slow
 def test_every_attack_names_its_tests() -> None:
     assert faults(PAGE.read_text()) == []
 
 
+@pytest.mark.slow
 def test_the_check_notices_a_test_that_is_gone_and_an_attack_left_out() -> None:
     text = PAGE.read_text()
     assert faults(text.replace("test_copied_calldata", "test_copied")) != []

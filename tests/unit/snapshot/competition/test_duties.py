@@ -166,6 +166,7 @@ def test_a_claim_is_repeated_for_its_votes_and_decided_again_when_it_expires(env
     assert made(env, "StandbyClaim") == [(order, OUTSIDER, FILL, 0)] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("play", ["nothing", "a part", "late", "late, and the next in time"])
 def test_a_miss_costs_the_locked_bond_and_the_premium_and_the_order_is_auctioned_again(env, play):
     order = env.guarded({K0: 0}).order
@@ -310,6 +311,7 @@ def renew(env, order, keeper):
     env.wait_for_notice()
 
 
+@pytest.mark.slow
 def test_renewals_leave_no_gap_and_premiums_are_claimed_together(env):
     order = env.guarded({K0: 0}, premium=6 * USD).order
     for day in range(1, 5):
@@ -330,6 +332,7 @@ def test_a_miss_ends_the_waiting_renewal_so_that_a_new_duty_starts_at_once(env):
     assert env.standby.tasks[0].start < env.now + WINDOW_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cancelled", [True, False])
 def test_the_rest_is_withdrawn_after_the_last_claim_and_nothing_stays(env, cancelled):
     duty = env.guarded({K0: 0}, until=env.now + DUTY_S // 2)
@@ -434,6 +437,7 @@ def test_larger_fills_hold_up_neither_a_smaller_one_nor_premiums(env):
     assert {served, honest} <= {order for order, *_ in made(env, "StandbyClaim")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["premiums", "fills of one order"])
 def test_a_claim_that_nobody_relays_does_not_always_go_first(env, monkeypatch, source):
     if source == "premiums":

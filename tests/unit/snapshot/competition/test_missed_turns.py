@@ -85,6 +85,7 @@ def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock(env) -
     assert charged == max(fields(award)[12] for award in awards)
 
 
+@pytest.mark.slow
 def test_when_every_keeper_missed_its_turn_the_next_task_still_has_a_winner() -> None:
     env = liquidatable_env()
     missed = {lapse(env, {keeper: 10 * USD}) for keeper in K[:3] for _ in range(4)}

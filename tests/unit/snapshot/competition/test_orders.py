@@ -88,6 +88,7 @@ def test_a_winner_that_does_not_deliver_loses_its_lock_and_the_next_rank_steps_i
     assert (balance_of(older, USER), balance_of(older, K1)) == (2 * USD, FUNDS - 2 * USD)
 
 
+@pytest.mark.slow
 def test_after_the_last_rank_the_order_is_auctioned_again_and_the_winner_ranks_behind(env):
     order = env.awarded({K0: 8 * USD, K1: 5 * USD})
     env.pass_window()
@@ -125,6 +126,7 @@ def test_a_later_rank_that_fills_early_pays_its_rebate_and_the_winner_nothing(ol
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("user", [K0, USER], ids=["same address", "second address"])
 def test_bidding_for_its_own_order_gains_a_keeper_nothing(env, user):
     env.awarded(BIDS)
@@ -269,6 +271,7 @@ def test_a_winner_is_excused_if_consensus_halted(env):
     assert (env.made("Penalty"), env.orders.awards[0].keeper) == ([], K1)
 
 
+@pytest.mark.slow
 def test_a_winner_is_excused_if_the_destination_halted(env):
     env.pass_views(70)  # the rules learn the chain's block rate
     env.awarded(BIDS)
@@ -314,6 +317,7 @@ def test_the_claim_pays_the_rebate_whoever_fills() -> None:
     assert (env.orders.rebates, env.orders.results[-1].rebate) == ((), 8 * USD)
 
 
+@pytest.mark.slow
 def test_orders_without_bids_lose_their_places(env) -> None:
     for _ in range(64):  # refundable, and to a recipient that the token blocks: no keeper bids
         env.open(gives=21 * USD, asks=1 * USD, life_s=30 * 86_400)

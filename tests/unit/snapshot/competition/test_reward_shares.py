@@ -276,6 +276,7 @@ def test_the_state_is_bounded():
     assert len(net.view()) + len(net.state.waiting) == 1_024
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_after_all_activity_no_share_that_is_worth_a_transfer_is_left(seed):
     random = Random(seed)

@@ -221,6 +221,7 @@ def test_an_observation_that_could_count_twice_or_overflow_is_refused(fields):
     assert observation.decode(observation.encode(ObservationBody(1, **fields))) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_liar_and_a_leader_that_picks_any_quorum_get_one_honest_price_for_each_order(seed):
     model, draw, prices = QuoteModel(), Random(seed), {}

@@ -65,6 +65,7 @@ class Members(SlowNetwork):
         self.step()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "votes", "agreed"),
     [
@@ -86,6 +87,7 @@ def test_a_new_fact_needs_f_plus_one_members(key, votes, agreed):
     assert net.vote(key, votes) == agreed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("votes", "later"),
     [
@@ -152,6 +154,7 @@ def test_deposits_are_reported_whenever_they_have_added_a_dollar():
     assert agreed == [None, Fact(11 * USD), Fact(11 * USD), Fact(12 * USD)]
 
 
+@pytest.mark.slow
 def test_refused_requests_do_not_keep_an_older_one_out_of_the_reports():
     net = Members()
     for number in range(100):

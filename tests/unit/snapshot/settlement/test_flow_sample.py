@@ -67,6 +67,7 @@ def lock(env, number, amount, outcome):
     return flow_id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flood", [COMMIT, ABORT])
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT])
 def test_a_large_flow_gets_one_of_the_first_places_that_become_free(monkeypatch, flood, outcome):

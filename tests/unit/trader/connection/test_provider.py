@@ -56,6 +56,7 @@ def connection_to(*urls):
     return Connection(None, {1: urls}, bytes(20), None)
 
 
+@pytest.mark.slow
 async def test_the_traders_client_fails_over_from_unusable_responses_and_urls():
     """The test is async, because the blocking client must also work in a thread that runs trio."""
     params = []

@@ -2,12 +2,15 @@
 
 from pathlib import Path
 
+import pytest
+
 from keeper.bridges import known
 from keeper.devnet.drill.guard.home import copied_settings, left_out
 from keeper.settings import config
 from keeper.venues.deployments import section_of
 
 
+@pytest.mark.slow
 def test_only_listed_settings_are_copied(tmp_path: Path) -> None:
     url, chains = "http://secret.invalid", (8453, 42161)
     outside = {"routes": {"zerox": {"url": url}}, "auction": {"relay": url}, "later": url}

@@ -2,6 +2,7 @@
 
 from itertools import accumulate
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -85,6 +86,7 @@ def sent_within(seconds, age_s, me):
     return sorted(request.data[4:36] for request in requests)
 
 
+@pytest.mark.slow
 def test_one_member_sends_both_sides_at_once_and_the_others_follow_in_turn():
     everyone, first = sorted(map(trader, (1, 2, 3))), first_for(ETH) % 4
     assert sent_within(1, FEED_RETIRED_S + 1, first) == everyone

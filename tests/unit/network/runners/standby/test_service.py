@@ -106,6 +106,7 @@ async def test_an_open_request_is_filled_although_the_loan_is_safe_or_cannot_be_
     assert rig.sent == [(order, 700 * USD)]
 
 
+@pytest.mark.slow
 async def test_with_many_orders_one_call_per_poll_finds_a_price_and_a_second_finds_a_request(
     autojump_clock,
 ):
@@ -126,6 +127,7 @@ async def test_with_many_orders_one_call_per_poll_finds_a_price_and_a_second_fin
     assert rig.sent[1:] == [(unread, 200 * USD)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value", "text"),
     [
@@ -221,6 +223,7 @@ async def test_a_refused_fill_is_reported_with_its_cause_and_is_tried_again(auto
         assert not rig.problems()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("policy", "seat", "terms", "expected"),
     [
@@ -311,6 +314,7 @@ async def test_a_premium_and_a_penalty_are_counted_once(autojump_clock):
     assert rig.report.status()["premiums_uusd"] == premium
 
 
+@pytest.mark.slow
 async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_closed(autojump_clock):
     rig = Rig()
     order = rig.duty(rig.me)
@@ -346,6 +350,7 @@ async def test_shares_are_collected_soon_even_if_the_first_checks_fail(autojump_
         assert not rig.unpaid
 
 
+@pytest.mark.slow
 async def test_a_payout_is_expected_from_the_send_until_the_chain_closes_the_lock(
     autojump_clock, rig
 ):
@@ -440,6 +445,7 @@ async def test_a_keeper_is_not_ready_while_its_endpoints_stay_too_slow(
             assert [alert.kind for alert in conditions.alerts(rig.report)] == ["duty"] * is_slow
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("latency_s", "renewed"), [(0.1, 3), (0.8, 2)])
 async def test_a_keeper_renews_only_the_duties_that_it_can_fill(
     autojump_clock, three_duties, latency_s, renewed
@@ -481,6 +487,7 @@ async def test_a_small_duty_lapses_for_a_better_order(autojump_clock, monkeypatc
         assert [bid.subject for bid in await round_()] == [better]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("premium", "renewed"), [(5 * USD, 4), (20 * USD, 1)])
 async def test_an_order_with_a_short_window_must_outweigh_all_duties_that_it_displaces(
     autojump_clock, monkeypatch, premium, renewed
@@ -521,6 +528,7 @@ async def test_the_policy_is_not_offered_an_order_that_the_bond_excludes(autojum
         assert "1 order, because its bond is too small" in rig.notes()[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause_s", [1, PERIOD_MS // 1000])
 @pytest.mark.parametrize(
     ("latency_s", "attempts"), [(0.1, MAX_OFFERS), (2, 1)], ids=["lost", "cap"]
@@ -625,6 +633,7 @@ async def test_fills_for_others_leave_a_dutys_gas_and_are_as_urgent(
     assert len(rig.sent) == spare_fills
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spare_fills", [0, 1])
 async def test_a_members_requests_leave_its_dutys_gas_at_the_current_fee(
     autojump_clock, spare_fills

@@ -59,6 +59,7 @@ def written(path: Path, *entries: Viewed | RecordedBid | Awarded) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("margin", "executed", "lost"), [(-1, 1, 0), (0, 1, 0), (1, 0, 1)], ids=["under", "tie", "over"]
 )
@@ -178,6 +179,7 @@ def test_a_converted_record_is_not_treated_as_a_nodes_record(tmp_path: Path) -> 
     assert not is_recorded(tmp_path / "a.fkrec")
 
 
+@pytest.mark.slow
 async def test_state_goes_on_across_files_and_restarts(tmp_path: Path) -> None:
     """A record that begins in the middle of a policy's life replays, because it says its state."""
     folder = RecordFolder(tmp_path, {"keeper": ME.hex()}, max_bytes=5_000)
@@ -242,6 +244,7 @@ def decided(path: Path, desk: str, *views: MarketView) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_explain_replays_the_task_even_if_other_decisions_differ(tmp_path: Path) -> None:
     views = [market_view(number, accounts=60) for number in range(1, 4)]
     path = decided(tmp_path / "a.fkrec", "aave", *views)
@@ -319,6 +322,7 @@ def test_a_record_is_followed_while_files_come_and_go(
     assert bids == list(range(2, 12))
 
 
+@pytest.mark.slow
 async def test_repayments_on_a_venue_are_limited_to_the_own_funds(tmp_path: Path) -> None:
     seen = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1)).tick(
         1, ((ETH, 1_500 * PRICE_UNIT),)
@@ -340,6 +344,7 @@ def test_replay_reports_that_the_recorded_policy_is_not_installed(tmp_path: Path
     assert "--policy" in str(done.exception)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("price", "different", "reworded"), [(1, (), 1), (2, (1,), 0)])
 async def test_a_reworded_reason_is_not_a_different_decision(tmp_path, price, different, reworded):
     view = market_view(1, accounts=2)
@@ -362,6 +367,7 @@ def test_a_lending_task_is_bounded_by_the_debt_that_may_be_repaid():
         assert task.max_size == (debt + 1) // 2
 
 
+@pytest.mark.slow
 async def test_a_backtest_on_a_record_says_what_the_keepers_wins_really_earned(tmp_path):
     view = market_view(1, accounts=1)
     receipt = ReceiptEntry(ours(view)[0].task, "execute", 1, b"h", 1, 1, 1, 2_000_000, 9_000_000)

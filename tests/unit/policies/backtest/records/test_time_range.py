@@ -14,6 +14,7 @@ class Trend(LiquidationPolicy, history=30, history_step_s=300):
         return quote.profit - sum(recent_prices(view, "ETH-USD")) % 1_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path_seed", [None, 1])
 def test_a_cut_range_keeps_its_results(tmp_path, path_seed):
     prices = [2_000 + at % 7 - 30 * min(15, max(0, at - 300)) for at in range(400)]

@@ -103,6 +103,7 @@ def test_a_payment_arrives_at_the_origin_once_the_fill_is_final(run):
     assert outcomes(run(Idle, first, order(0, 90_000, B, life_s=2_000)))[1] == simulator.FILLED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("policy", "missed", "cause"),
     [
@@ -128,6 +129,7 @@ def test_a_transfer_serves_an_order_and_its_costs_are_booked(run):
     assert score.curves["equity"][-1] == FUNDS + score.gross - score.paid
 
 
+@pytest.mark.slow
 def test_transfers_stay_within_the_limits(run):
     limits = RoutingLimits(transfer_usd=7_000, window_usd=15_000, transfers=64)
     score = run(ForOrders, order(0, 95_000, life_s=4 * 3_600), limits=limits)
@@ -143,6 +145,7 @@ def test_a_policy_that_cannot_use_the_bridge_says_why(run):
     assert "max_security = 3" in caveat
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", [Patient, Hourly, Counting, Deferring, BUILT_IN])
 def test_no_skipped_round_changes_a_result(run, policy):
     flow = order(0, 30_000), order(7_200, 27_000)
@@ -152,6 +155,7 @@ def test_no_skipped_round_changes_a_result(run, policy):
     assert policy is Counting or some.ticks * 2 < every.ticks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("against", ["none", ()], ids=["alone", "among rivals"])
 def test_a_policy_that_never_acts_earns_what_a_keeper_without_routing_earns(run, against):
     flow = invent(1, 3, fee_ppm=1_000)
@@ -166,6 +170,7 @@ def test_the_filler_of_the_baseline_sees_no_bridge(run, tmp_path):
     assert (outcomes(idle), outcomes(observer)) == ([simulator.FILLED], [simulator.DECLINED])
 
 
+@pytest.mark.slow
 def test_the_highest_rebate_wins_and_pays_the_second_highest(run):
     def score_of(policy, *against):
         return run(policy, order(0, 10_000), against=against, kind=Kind.FILLING)
@@ -212,6 +217,7 @@ p95_s = 30
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "kind"), [("routing", Kind.ROUTING), (Generous, Kind.FILLING)])
 def test_a_home_gives_the_policies_settings_limits_and_bridges(run, tmp_path, policy, kind):
     (tmp_path / "keeper.toml").write_text(ACROSS)

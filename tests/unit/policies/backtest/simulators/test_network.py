@@ -74,6 +74,7 @@ def test_the_terms_are_those_of_a_new_network():
     assert network_terms.MIN_CAPPED_BONUS_PPM == close_plan.MIN_HEDGE_BONUS_PPM
 
 
+@pytest.mark.slow
 def test_a_win_locks_its_price_and_its_account_until_finality(tmp_path):
     record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, 1_820, *[1_650] * 4])
     score, views = watched(record, finality_s=60)
@@ -87,6 +88,7 @@ def test_a_win_locks_its_price_and_its_account_until_finality(tmp_path):
     assert score.rewards == score.paid * 15 // 100 + 2 * score.gas
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step_ms", "later", "executed_at"),
     [
@@ -107,6 +109,7 @@ def test_an_award_keeps_its_size_and_closes_at_the_price_of_its_block(
     assert score.curves["profit"][-1] == score.net == close.profit
 
 
+@pytest.mark.slow
 def test_a_view_shows_a_liquidation_only_once_it_is_final(tmp_path):
     _, views = watched(record_of(tmp_path / "one.fkrec", 1, [2_000, *[1_820] * 5]), finality_s=60)
     awarded, *unfinal, final = (view.accounts for view in views[1:])
@@ -114,12 +117,14 @@ def test_a_view_shows_a_liquidation_only_once_it_is_final(tmp_path):
     assert final[0].health_ppm == pytest.approx(TERMS.target_health_ppm, rel=0.001)
 
 
+@pytest.mark.slow
 def test_a_winner_pays_at_most_the_bonus_that_it_gets(tmp_path):
     record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, 1_600], step_ms=10_000)
     score, _ = watched(record)
     assert score.paid == score.bonuses > 0
 
 
+@pytest.mark.slow
 def test_tasks_wait_while_every_bond_is_locked(crash):
     score, views = watched(crash, ether=0.1, rival_bond=bond_value(0.2))
     assert score.wait_ms > 0
@@ -129,12 +134,14 @@ def test_tasks_wait_while_every_bond_is_locked(crash):
             assert bond.free + sum(lock.amount for lock in bond.locks) == bond.total
 
 
+@pytest.mark.slow
 def test_missed_awards_cost_at_most_the_bond(crash):
     score, views = watched(crash, no_show_ppm=1_000_000)
     assert views[-1].bond.total == 2_500 * USD + score.net
     assert 0 <= views[-1].bond.total < 100 * USD
 
 
+@pytest.mark.slow
 def test_the_best_bid_depends_on_the_bond_and_pacing_follows_it(crash):
     low, high, paced = scores_of(crash, LOW, HIGH, "pacing")
     assert min(low.total, paced.total) > 3 * high.total
@@ -142,12 +149,14 @@ def test_the_best_bid_depends_on_the_bond_and_pacing_follows_it(crash):
     assert paced.total >= high.total > low.total == 0
 
 
+@pytest.mark.slow
 def test_tasks_wait_no_longer_when_every_keeper_paces(crash):
     (paced,) = scores_of(crash, "pacing", against=["pacing"] * 2)
     (usual,) = scores_of(crash, "closer")
     assert paced.wait_ms < usual.wait_ms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "policies_against", "simulated"),
     [

@@ -5,6 +5,7 @@ import pytest
 from policies.backtest.sweeps.search import sweep
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

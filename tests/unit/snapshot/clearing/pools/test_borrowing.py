@@ -102,6 +102,7 @@ def test_a_collection_charges_few_accounts_at_a_time_and_each_once_despite_resta
     assert not ledger(env).borrowing[B].collecting
 
 
+@pytest.mark.slow
 def test_the_fee_leads_to_a_liquidation_but_not_to_a_bad_debt():
     env = fully_used()
     for _ in range(2):
@@ -110,6 +111,7 @@ def test_the_fee_leads_to_a_liquidation_but_not_to_a_bad_debt():
     assert [task.target.account for task in env.competition.tasks] == [ALICE]
 
 
+@pytest.mark.slow
 def test_small_fees_count_at_once_and_are_transferred_together_or_after_the_close():
     chains = tuple(replace(chain, transfer_minimum=400_000) for chain in BASE.margin.chains)
     env = fully_used(parameters=replace(BASE, margin=replace(BASE.margin, chains=chains)))
@@ -125,6 +127,7 @@ def test_small_fees_count_at_once_and_are_transferred_together_or_after_the_clos
     assert (ledger(env).nonce, paid(env)) == (2, pytest.approx(9 * HOURLY, rel=0.01))
 
 
+@pytest.mark.slow
 def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss(env):
     env.deposit(LENA, A, 50_000 * USD)
     env.request_pool(LENA, lend=50_000 * USD)

@@ -113,6 +113,7 @@ def test_the_same_funds_cannot_be_lent_to_two_pools(env) -> None:
     assert env.wealth(INSURANCE) == 5_000 * USD
 
 
+@pytest.mark.slow
 def test_a_withdrawal_waits_for_capital_that_open_positions_need(env) -> None:
     env.bond_members()
     lent(env, 4_000 * USD)
@@ -128,6 +129,7 @@ def test_a_withdrawal_waits_for_capital_that_open_positions_need(env) -> None:
     assert env.wealth(LENA) >= 4_000 * USD - 2
 
 
+@pytest.mark.slow
 def test_requests_wait_while_a_price_is_stale(env) -> None:
     lent(env, 4_000 * USD)
     with_position(env, UNIT)
@@ -141,6 +143,7 @@ def test_requests_wait_while_a_price_is_stale(env) -> None:
     assert env.wealth(LENA) == 3_000 * USD  # the rest covers the position
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ether", "least"), [(1, 3_990), (500, 3_199)])
 def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
     ether: int, least: int, env
@@ -165,6 +168,7 @@ def test_lenders_get_no_share_of_the_pools_initial_funds(env) -> None:
     assert abs(env.wealth(LENA) - 1_500 * USD) < 9
 
 
+@pytest.mark.slow
 def test_lenders_bear_an_uninsured_loss_before_winning_traders(env) -> None:
     bob = trader(4)
     lent(env, 4_000 * USD)
@@ -184,6 +188,7 @@ def test_lenders_bear_an_uninsured_loss_before_winning_traders(env) -> None:
     assert env.wealth(HOUSE) == 3_000 * USD
 
 
+@pytest.mark.slow
 def test_a_withdrawal_waits_until_insurance_has_paid(env) -> None:
     env.deposit(INSURANCE, A, 5_000 * USD)
     lent(env, 4_000 * USD)
@@ -199,6 +204,7 @@ def test_a_withdrawal_waits_until_insurance_has_paid(env) -> None:
     assert env.wealth(LENA) >= 7_000 * USD - 2
 
 
+@pytest.mark.slow
 def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share(env):
     env.deposit(INSURANCE, A, 5_000 * USD)
     for account in (LENA, LEO):
