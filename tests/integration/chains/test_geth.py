@@ -43,6 +43,11 @@ async def test_a_geth_that_exits_ends_the_devnet_with_its_status_and_log(tmp_pat
 
 
 @pytest.mark.long
+def test_an_order_is_filled_once_through_a_reorg_a_tenfold_fee_and_a_restart(tmp_path):
+    run_module(f"{VIRTUAL}.geth_trade", tmp_path, timeout_s=LIMIT_S)
+
+
+@pytest.mark.long
 def test_the_main_job_runs_on_geth_at_three_minutes_to_finality(tmp_path):
     status, report = up(tmp_path / "net", "--client", "geth", "--finality", "3m", limit_s=LIMIT_S)
     check_liquidations(report)
@@ -60,11 +65,6 @@ def test_a_scenario_runs_on_geth_without_the_final_state(tmp_path, scenario):
         options += "--prices", str(shared_path("data/coinbase_ETH_USD_2024-08-05.jsonl.xz"))
     status, report = up(tmp_path / "net", *options, program=VIRTUAL, limit_s=LIMIT_S)
     assert (status, report["failed"], report["unexpected_rpc_errors"]) == (0, [], {})
-
-
-@pytest.mark.long
-def test_an_order_is_filled_once_through_a_reorg_a_tenfold_fee_and_a_restart(tmp_path):
-    run_module(f"{VIRTUAL}.geth_trade", tmp_path, timeout_s=LIMIT_S)
 
 
 @pytest.mark.long
