@@ -1,7 +1,20 @@
-"""Compute what is left of a daily limit. No I/O."""
+"""Compute a loan's default daily limit, and what is left of a limit. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+
+from keeper.common.formatting import round_up
+from keeper.common.units import PPM, USD
+from keeper.venues.loans.position import Position
+
+
+def default_limit(loan: Position, spent: int = 0) -> int:
+    """Return the limit that leaves a whole debt after today's use, rounded up to two digits.
+
+    A repayment is no loss for the owner, so a lower limit could only let the loan be liquidated.
+    A debt that is no dollar counts at the price that would liquidate the loan.
+    """
+    return round_up(max((spent + loan.debt_at(PPM)) // USD, 1)) * USD
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,8 +76,7 @@ class AccountProtection:
             account is still below its trigger after the usual time of a fast one.
         read_only: the guard can only raise alerts at its venue.
         is_starting: it is unknown only because a funding source awaits its first check.
-        is_withheld: it has signed orders or the keeper's funds, and the mode does not let the guard
-            use them.
+        is_withheld: it has funds or signed orders that the mode or a limit keeps from the guard.
         concerns: the causes with alerts of their own. `state` and `reason` include them.
         without_concerns: its protection apart from these; None if it has none.
     """
@@ -121,9 +120,11 @@ class AccountProtection:
         An account above its trigger does not count if it only lacks funds, if it has neither
         orders nor funds outside live mode, or if the guard can only read it.
         """
+        if self.is_withheld:
+            return True
         if self.state is ProtectionState.UNPROTECTED:
             is_cut_off = self.shortage in (Shortage.SOURCE, Shortage.GAS) and not self.read_only
-            return self.endangered or is_cut_off or self.is_withheld
+            return self.endangered or is_cut_off
         is_late = self.slow or self.state in (ProtectionState.UNKNOWN, ProtectionState.OVERDUE)
         return self.liquidatable or is_late
 
@@ -219,10 +220,13 @@ def assess(
     if state is ProtectionState.RESCUING and failing_s > MAX_LATE_S:  # a retry gets no new time
         state, cause = ProtectionState.OVERDUE, failure_of(failed[-1], progress)
         reason += f"; every attempt has failed for {duration(failing_s)} ({cause})"
+    is_withheld = (
+        _is_limited(account, decision) if live else has_orders or _has_funds(account, decision)
+    )
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,
         sudden_fall_ppm=covered_fall(account.state), slow=slow,
-        is_withheld=not live and (has_orders or _has_funds(account, decision)),
+        is_withheld=is_withheld and state is not ProtectionState.PROTECTED,
         read_only=isinstance(account.state, MarginState) and account.state.read_only,
     )  # fmt: skip
 
@@ -255,6 +259,14 @@ def coverage_text(state: AccountState, gradual_ppm: int) -> str:
     """Name the sudden price move that an account survives, and the gradual one that funds cover."""
     sudden, gradual = move_text(state, covered_fall(state)), move_text(state, gradual_ppm)
     return f"it survives a sudden {sudden}, and the funds cover a gradual {gradual}"
+
+
+def _is_limited(account: PlannedAccount, decision: AccountPlan) -> bool:
+    """Return whether a loan's daily limit, or a bound of an order, keeps it from a full rescue."""
+    if not isinstance(account.state, Position) or decision.available >= decision.full_rescue:
+        return False
+    is_bound = any(source.order and source.limitation for source, _ in decision.shares)
+    return decision.shortage is Shortage.LIMIT or (is_bound and decision.sale_cover_ppm < PPM)
 
 
 def _has_funds(account: PlannedAccount, decision: AccountPlan) -> bool:

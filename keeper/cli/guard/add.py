@@ -16,7 +16,7 @@ from keeper.cli.common.options import AMOUNT, amount_option, duration_option, pe
 from keeper.cli.common.output import Home, JsonFlag, console
 from keeper.cli.guard import report
 from keeper.cli.guard.choices import choices_file, decided_plan
-from keeper.cli.guard.options import Address, Floor, Target
+from keeper.cli.guard.options import Address, DailyLimit, Floor, Target
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
 from keeper.common.amounts import parse_number
 from keeper.common.errors import ConfigError, LocalError
@@ -33,7 +33,7 @@ from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
 from keeper.guard.setup.loan_ends import read_confirmed_facts
-from keeper.guard.setup.options import DEFAULT_FLOOR, DEFAULT_TARGET
+from keeper.guard.setup.options import DEFAULT_DAILY_LIMIT, DEFAULT_FLOOR, DEFAULT_TARGET
 from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
 from keeper.guard.setup.signing.grant import grant_orders
@@ -62,15 +62,7 @@ async def add(
         list[str] | None,
         typer.Option("--from", help="CHAIN:ASSET that may be bridged; repeat it. Default: all."),
     ] = None,
-    daily_limit: Annotated[
-        str,
-        typer.Option(
-            "--max",
-            metavar=AMOUNT,
-            help="Dollars that rescues may use within 24 hours, or `auto` for a limit that fits"
-            " the account, and is at least 10,000.",
-        ),
-    ] = "auto",
+    daily_limit: DailyLimit = DEFAULT_DAILY_LIMIT,
     browser: Browser = False,
     key: KeyFile = None,
     signatures: Annotated[
@@ -122,7 +114,7 @@ async def add(
         int,
         amount_option(
             "Dollars that an order may use until it expires, and that the wallet approves."
-            " Default: three times --max, or all of a collateral that is sold.",
+            " Default: the debt, three times a lower --max, or all of a collateral that is sold.",
             maximum=10**10,
             show_default=False,
         ),
@@ -274,8 +266,8 @@ async def add(
         plan = await decided_plan(guard, wallet, plan, edit, venues, is_whole=is_whole)
         intent = plan.intent
         await validate_plan(guard, plan)
-        fitted = {planner.account.key: planner.account for planner in plan.planners}
-        accounts = [fitted.get(one.key, one) for one in accounts]
+        raised = {planner.account.key: planner.account for planner in plan.planners}
+        accounts = [raised.get(one.key, one) for one in accounts]
     # A run that only cancels orders must work in every mode.
     sets_up = bool(copied or (plan and (plan.orders or (plan.kept and not plan.differences))))
     if sets_up:

@@ -30,5 +30,10 @@ Target = Annotated[
 ]
 DailyLimit = Annotated[
     str,
-    typer.Option("--max", metavar=AMOUNT, help="Dollars that rescues may use within 24 hours."),
+    typer.Option(
+        "--max",
+        metavar=AMOUNT,
+        help="Dollars that rescues may use within 24 hours. `auto` is a loan's whole debt. At an"
+        " exchange it covers a move of 30 %, and is at least 10,000.",
+    ),
 ]

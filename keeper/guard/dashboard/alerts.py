@@ -56,7 +56,8 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     if status.advice and status.advice.remedy and protection.shortage is not Shortage.GAS:
         return status.advice.remedy
     if protection.shortage is Shortage.LIMIT and status.planned and status.decision:
-        limit = needed_limit(status.planned, status.decision)
+        is_loan = isinstance(status.planned.state, Position)
+        limit = "auto" if is_loan else needed_limit(status.planned, status.decision)
         command = f"keeper guard add {owner} --venue {account.venue} --max {limit}"
         return Remedy(
             "Raise the daily limit:", f"{command} --browser" if status.orders else command

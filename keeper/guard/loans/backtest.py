@@ -32,6 +32,7 @@ from keeper.common.units import (
     ceil_div,
     ppm_ceil,
 )
+from keeper.guard.budget import default_limit
 from keeper.guard.history import DAY_S, route_health, usage_of
 from keeper.guard.planner import REACTION_S, Action, PlannedAccount, has_reached, plan
 from keeper.guard.port import FundingSource, Phase, RescueProgress
@@ -153,7 +154,6 @@ class _Loan:
         self, case: ModelLoan, price: int, settings: GuardSettings, block_s: int, rule: TriggerRule
     ) -> None:
         self._case = case
-        self._settings = settings
         self._rule = rule
         self._confirmation_s = 2 * block_s
         self._debt = case.debt
@@ -162,6 +162,8 @@ class _Loan:
         self._collateral = ceil_div(
             case.debt * case.health_ppm * WEI_PRICE_PER_MICRO_USD, LIQUIDATION_THRESHOLD_PPM * price
         )
+        limit = settings.daily_limit or default_limit(self._position(price))
+        self._settings = GuardSettings(settings.floor_ppm, settings.target_ppm, limit)
         self._trigger = highest_trigger(settings, block_s, rule)
         self._rescues: list[Rescue] = []
         self._due_s: dict[bytes, int] = {}
@@ -181,6 +183,12 @@ class _Loan:
             * LIQUIDATION_THRESHOLD_PPM
             // self._debt
         )
+
+    def _position(self, price: int) -> Position:
+        debt = TokenPosition(USDC, "USDC", 6, self._debt, 10**8)
+        ether = TokenPosition(WETH, "WETH", 18, self._collateral, price, LIQUIDATION_THRESHOLD_PPM)
+        health = self.health(price)
+        return Position(b"", ChainId(0), health, (debt,), (ether,), fixed_rule=self._rule)
 
     def _price_at(self, health_ppm: int) -> int:
         return (
@@ -207,11 +215,7 @@ class _Loan:
             for rescue in self._rescues
             if rescue.method is RescueMethod.TRANSFER and rescue.id in self._due_s
         }
-        position = Position(
-            b"", ChainId(0), health, (TokenPosition(USDC, "USDC", 6, self._debt, 10**8),),
-            (TokenPosition(WETH, "WETH", 18, self._collateral, price, LIQUIDATION_THRESHOLD_PPM),),
-            fixed_rule=self._rule,
-        )  # fmt: skip
+        position = self._position(price)
         # The guard avoids a bridge route that is overdue, or that refunds or loses transfers.
         blocked = route_health(self._rescues, progress, now).blocked.get("remote", "")
         usage = usage_of(self._rescues, progress, now)  # the funds spent in 24 hours or in transit
@@ -321,7 +325,7 @@ def replay(
 
     Args:
         cases: the loans.
-        settings: the guard's, for each loan.
+        settings: the guard's, for each loan. A limit of 0 stands for each loan's default.
         prices: (seconds, 10**-8 USD) of the collateral, by time.
         block_s: the block time.
         rule: the trigger levels.
@@ -351,8 +355,8 @@ def replay(
     outcomes = BacktestOutcomes(len(cases))
     for case, loan in zip(cases, loans, strict=True):
         unguarded = case.health_ppm * lowest // first[1]
-        spendable = min(case.local_funds + case.remote_funds, settings.daily_limit)
-        savable = unguarded * case.debt >= PPM * (case.debt - spendable)
+        funds = case.local_funds + case.remote_funds
+        savable = unguarded * case.debt >= PPM * (case.debt - funds)
         outcomes.unguarded_lost += unguarded < PPM
         outcomes.lost += loan.lost
         outcomes.savable += savable

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import ratio, round_up
 from keeper.common.units import NO_DEBT, USD
-from keeper.guard.margin.state import MarginState
+from keeper.guard.budget import default_limit
 from keeper.guard.planner import ANY_OWN_FUNDS, needed_limit
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
@@ -24,7 +24,7 @@ from keeper.guard.setup.search import (
 from keeper.guard.status import AccountStatus
 from keeper.venues.loans.position import Position
 
-AUTO_TARGET_RESCUES = 3
+EXCHANGE_RESCUES = 3
 CRASH_PPM = 300_000
 """The adverse move within a day for which the limit of an exchange account has room."""
 
@@ -43,8 +43,6 @@ class AccountOptions:
         """The daily limit of the intent, if one is given."""
         if self.daily_limit is None:
             return None
-        if self.daily_limit.strip().lower() == "auto":
-            return FOLLOWS_LOAN
         return settings_of(None, None, self.daily_limit).daily_limit
 
     def apply(
@@ -100,7 +98,8 @@ class AccountOptions:
             sources = sources if is_exchange else guard.bridged_sources(sources)
         settings = typed(earlier or (EXCHANGE_DEFAULTS if is_exchange else None))
         account = GuardedAccount(owner, name, settings, sources)
-        is_default = not (earlier or self.limit or intent.of(name).daily_limit)
+        is_default = not (defaults or self.limit or intent.of(name).daily_limit)
+        is_default &= not (is_exchange and stored)
 
         async def explain_new(running: Guard) -> Report:
             def change(settings: GuardSettings) -> AccountStatus:
@@ -114,7 +113,7 @@ class AccountOptions:
             if not earlier and isinstance(state := status.planned.state, Position):
                 status = change(typed(new_account(intent, name, state).settings))
             if is_default or self.limit == FOLLOWS_LOAN:
-                needed = _fitted_limit(status)
+                needed = _default_limit(status)
                 if needed > account.settings.daily_limit:
                     status = change(replace(account.settings, daily_limit=needed))
             check_account(status)
@@ -126,19 +125,20 @@ class AccountOptions:
         return account, rows
 
 
-def _fitted_limit(status: AccountStatus) -> int:
-    """Return a daily limit in µUSD that lasts an account through a day's crash."""
-    assert status.planned is not None
-    assert status.decision is not None
-    one_rescue, state = needed_limit(status.planned, status.decision), status.planned.state
+def _default_limit(status: AccountStatus) -> int:
+    """Return a daily limit in µUSD. An exchange account has no debt that could bound it."""
+    planned, decision = status.planned, status.decision
+    assert planned is not None
+    assert decision is not None
+    if isinstance(state := planned.state, Position):
+        return default_limit(state, planned.budget.spent + planned.usage.unused)
+    one_rescue = needed_limit(planned, decision)
     # A rescue that starts below the trigger, or that pays fees, needs more.
     dollars = one_rescue * 5 // 4
     if status.account.settings.target_ppm == AUTO:  # it is near the trigger, so rescues repeat
-        dollars = one_rescue * AUTO_TARGET_RESCUES
-    if isinstance(state, MarginState):  # one rescue covers a move of only a few percent
-        margin_needed = state.shocked(CRASH_PPM).needs(ANY_OWN_FUNDS, status.decision.target_ppm)
-        dollars = max(dollars, margin_needed // USD)
-    return round_up(dollars) * USD
+        dollars = one_rescue * EXCHANGE_RESCUES
+    margin_needed = state.shocked(CRASH_PPM).needs(ANY_OWN_FUNDS, decision.target_ppm)
+    return round_up(max(dollars, margin_needed // USD)) * USD
 
 
 def _check_change(

@@ -12,6 +12,7 @@ from keeper.common.condition import Remedy
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name, round_up
 from keeper.common.units import PPM, USD, ChainId
+from keeper.guard.budget import default_limit
 from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder
 from keeper.guard.planner import MINOR_DIVISOR
@@ -20,7 +21,7 @@ from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
 from keeper.guard.setup.edits import NONE, IntentEdit
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale
-from keeper.guard.setup.limits import fitted_limit, one_rescue
+from keeper.guard.setup.limits import one_rescue
 from keeper.guard.setup.plan import PlannedOrder, stop_loss_problem
 from keeper.guard.status import OrderAdvice
 from keeper.venues.loans.position import Position
@@ -260,8 +261,8 @@ def _edits(facts: OwnerFacts, loan: LoanFacts, need: AccountNeed) -> Iterator[In
     planner = planner_of(facts.intent, facts, loan)
     working = [one for one in facts.found.funds if (one.chain, one.token) not in need.failing]
     planner = replace(planner, found=replace(facts.found, funds=working))
-    best = planner.with_limit(fitted_limit(planner, ())).chosen(AUTO_FUNDS)
-    limit = fitted_limit(planner, best, loan.spent)
+    limit = default_limit(loan.position, loan.spent)
+    best = planner.with_limit(limit).chosen(AUTO_FUNDS)
     named = tuple(f"{one.chain}:0x{one.token.hex()}" for one in best)
     if need.failing and not named:
         return

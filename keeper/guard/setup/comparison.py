@@ -15,13 +15,13 @@ from keeper.common.amounts import approx_dollars
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import duration, ratio
 from keeper.common.units import USD
-from keeper.guard.budget import DailyBudget
+from keeper.guard.budget import DailyBudget, default_limit
 from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
 from keeper.guard.orders.model import UNLIMITED, BridgeOrder, Order, OrderAction, ProtectionOrder
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, is_sale, is_stop_loss
 from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale
-from keeper.guard.setup.limits import cover, fitted_limit, one_rescue
+from keeper.guard.setup.limits import cover, one_rescue
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, place_of, stop_loss_problem
 from keeper.guard.setup.text import order_title, token_text
 from keeper.venues.loans.position import find_token
@@ -177,20 +177,14 @@ class FundsComparison:
         more = [funds for funds in planner.chosen(AUTO_FUNDS) if funds not in used]
         return filled + more if more else used
 
-    def _fit_limit(self) -> None:
-        """Raise the limit for new orders, or if it is what keeps the funds from one rescue."""
+    def _raise_limit(self) -> None:
+        """Raise the limit to the debt for new orders, or if it no longer allows one rescue."""
         planner = self._result.planner
+        assert planner.position is not None
         before = planner.account.settings.daily_limit
-        chosen = self._chosen(planner.with_limit(max(before, fitted_limit(planner, ()))))
-        limit = max(before, fitted_limit(planner, chosen, self._spent))
-        orders = planner.funding_orders(chosen)
-        bounded = [(one, one.order.terms.limits.daily) for one in orders]
-        now = cover(planner, bounded, DailyBudget(before, self._spent).left)
-        possible = cover(
-            planner, [(one, UNLIMITED) for one in orders], DailyBudget(limit, self._spent).left
-        )
-        is_new = self._renews or all(_lapse(one, planner) for one in self._signed)
-        if chosen and limit > before and (is_new or now < min(self._need, possible)):
+        limit = default_limit(planner.position, self._spent)
+        is_low = DailyBudget(before, self._spent).left < self._need
+        if planner.options.funds and limit > before and (self._renews or is_low):
             self._result.planner = planner.with_limit(limit)
             text = f"the loan needs a daily limit of {approx_dollars(limit)}"
             self._result.note(OrderChange.RAISE_LIMIT, text)
@@ -198,7 +192,7 @@ class FundsComparison:
     def run(self) -> None:
         """Compare."""
         if self._follows:
-            self._fit_limit()
+            self._raise_limit()
         result, planner = self._result, self._result.planner
         wanted = planner.funding_orders(self._chosen(planner))
         jobs = [_job_of(one.order) for one in self._signed]
@@ -244,7 +238,8 @@ class FundsComparison:
         planner, order, left = self._result.planner, signed.order, self._left(signed)
         if lapse := _lapse(signed, planner) or ("is renewed" if self._renews else ""):
             return lapse
-        if (self._is_short or not left) and _is_below(left, wanted.order.terms.limits.daily):
+        is_small = self._is_short or not left or self._is_outgrown(order, wanted.funds)
+        if is_small and _is_below(left, wanted.order.terms.limits.daily):
             return f"allows only {approx_dollars(wanted.funds.asset.value_of(left))} today"
         if isinstance(order, ProtectionOrder) and planner.position:
             assert isinstance(wanted.order, ProtectionOrder)
@@ -255,6 +250,16 @@ class FundsComparison:
             if order.above_ppm < target:
                 return f"restores only {ratio(order.above_ppm)}"
         return ""
+
+    def _is_outgrown(self, order: Order, funds: OwnerFunds) -> bool:
+        """Return whether a command has raised the default limit since an order was signed."""
+        planner = self._result.planner
+        if not (self._follows and planner.position):
+            return False
+        allowed = funds.asset.value_of(order.terms.limits.daily)
+        # Another token than the debt's may only have lost value.
+        allowed *= 1 if planner.repays_directly(funds) else 2
+        return _is_below(allowed, min(planner.account.settings.daily_limit, planner.position.debt))
 
     def _waits(self, signed: OrderFacts) -> bool:
         """Return whether an order stays although its funds are missing, because they can return."""

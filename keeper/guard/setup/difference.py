@@ -100,7 +100,7 @@ def plan_orders(intent: Intent, facts: OwnerFacts, renew: Collection[str] = ()) 
         if facts.signer == (intent.payer if loan.position else intent.owner):
             before = facts.intent.of(venue)
             renews = venue in renew or (chosen.funds, chosen.terms) != (before.funds, before.terms)
-            renews |= chosen.daily_limit not in (FOLLOWS_LOAN, before.daily_limit)
+            renews |= chosen.daily_limit != before.daily_limit
             follows = chosen.daily_limit == FOLLOWS_LOAN and loan.position is not None
             FundsComparison(result, loan, follows=follows, renews=renews).run()
         if facts.signer == intent.owner:

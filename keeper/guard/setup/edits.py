@@ -44,8 +44,8 @@ class IntentEdit:
 
     def renewed(self, venues: Sequence[str]) -> Sequence[str]:
         """Return the venues whose orders for funds it replaces, even by equal ones."""
-        is_given = bool(self.terms or self.renews or self.daily_limit) and not self.is_about_sales
-        return venues if self.funds is not None or is_given else ()
+        is_given = self.terms or self.renews or self.daily_limit is not None
+        return venues if self.funds is not None or (is_given and not self.is_about_sales) else ()
 
     def plan(self, facts: OwnerFacts, venues: Sequence[str]) -> OrderPlan:
         """Return the plan after it is applied to some venues, or raise `ConfigError`."""

@@ -1,7 +1,7 @@
 """Find and check the margin account at an exchange that `keeper guard add` names."""
 
 from keeper.common.errors import ConfigError
-from keeper.common.units import PPM
+from keeper.common.units import PPM, USD
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.venue import MarginVenue
@@ -9,12 +9,9 @@ from keeper.guard.port import GuardedVenue
 from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.options import DEFAULT_DAILY_LIMIT
 from keeper.guard.status import AccountStatus
 
-EXCHANGE_DEFAULTS = GuardSettings(
-    floor_ppm=PPM, target_ppm=AUTO, daily_limit=int(DEFAULT_DAILY_LIMIT) * PPM
-)
+EXCHANGE_DEFAULTS = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=10_000 * USD)
 """The target is automatic: a loan's default of 1.5 would hold a third of the value as margin."""
 
 

@@ -11,7 +11,7 @@ from keeper.common.units import PPM, ChainId
 
 AUTO_FUNDS = "auto"
 FOLLOWS_LOAN = 0
-"""As a daily limit: the plan raises the limit when the loan needs more."""
+"""As a daily limit: each `keeper guard add` raises a loan's limit to its debt."""
 
 
 class ChosenTerms(msgspec.Struct, frozen=True):

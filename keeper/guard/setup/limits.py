@@ -5,17 +5,15 @@ token can fall with the collateral before it is used.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
-from keeper.common.formatting import round_up
-from keeper.common.units import PPM, USD, ceil_div
-from keeper.guard.discovery.funds import OwnerFunds
+from keeper.common.units import PPM
 from keeper.guard.orders.model import BridgeOrder, OrderAction, ProtectionOrder
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder
 from keeper.venues.loans.position import to_unwind
 
-NEEDED_PERCENT, FITTED_PERCENT = 103, 110
-"""The margins for fees and interest. A new limit has the larger one, so that it lasts."""
+NEEDED_PERCENT = 103
+"""The margin for fees and interest."""
 
 
 def _levels(planner: OrderPlanner) -> tuple[int, int]:
@@ -41,28 +39,6 @@ def _effect_ppm(planner: OrderPlanner, planned: PlannedOrder, level_ppm: int) ->
     if order.action == OrderAction.SUPPLY:
         effect_ppm = effect_ppm * planned.token.threshold_ppm // _levels(planner)[1]
     return max(effect_ppm, 1)
-
-
-def fitted_limit(planner: OrderPlanner, chosen: Sequence[OwnerFunds], spent: int = 0) -> int:
-    """Return a daily limit under which a rescue from a health factor of 1 leaves another one."""
-    position, (trigger, target) = planner.position, _levels(planner)
-    assert position is not None
-    first = to_unwind(position.debt, PPM, target, 0, 0)
-    second, later = to_unwind(position.debt - first, trigger, target, 0, 0), PPM * trigger // target
-    limit = first + second
-    # The dollar limit counts a short's debt at the price to which it has risen.
-    risen = first * position.debt_at(PPM) + second * position.debt_at(later)
-    if sum(funds.value for funds in chosen if planner.repays_directly(funds)) < limit:
-        second = to_unwind(position.debt, trigger, target, 0, 0)  # added collateral repays nothing
-        rescues = (first, PPM), (second, later)
-        for planned in planner.funding_orders(chosen):
-            if _effect_ppm(planner, planned, PPM) < PPM:
-                needed = sum(
-                    size * PPM // _effect_ppm(planner, planned, at) for size, at in rescues
-                )
-                limit = max(limit, min(needed, sum(funds.value for funds in chosen)))
-    limit = max(limit, risen // max(position.debt, 1))
-    return round_up(ceil_div(spent + limit * FITTED_PERCENT // 100, USD)) * USD
 
 
 def cover(planner: OrderPlanner, orders: Iterable[tuple[PlannedOrder, int]], budget: int) -> int:

@@ -7,9 +7,11 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import ratio
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.guard.rescue import AUTO, GuardSettings
+from keeper.guard.setup.intent import FOLLOWS_LOAN
 from keeper.venues.chain_names import chain_id
 
-DEFAULT_FLOOR, DEFAULT_TARGET, DEFAULT_DAILY_LIMIT = "1", "1.5", "10000"
+DEFAULT_FLOOR, DEFAULT_TARGET, DEFAULT_DAILY_LIMIT = "1", "1.5", "auto"
+DEFAULT_TARGET_PPM = int(Decimal(DEFAULT_TARGET) * PPM)
 
 
 def parse_millionths(text: str, where: str, minimum: str, maximum: str) -> int:
@@ -33,15 +35,12 @@ def settings_of(
 ) -> GuardSettings:
     """Return the settings; an option that is None keeps its stored value or gets its default.
 
+    The default limit depends on the account, so it is `FOLLOWS_LOAN` here.
+
     Raises:
         ConfigError: a number is invalid, or the target is not above the floor.
     """
-    if stored is None:
-        stored = GuardSettings(
-            floor_ppm=PPM,
-            target_ppm=int(Decimal(DEFAULT_TARGET) * PPM),
-            daily_limit=int(DEFAULT_DAILY_LIMIT) * PPM,
-        )
+    stored = stored or GuardSettings(PPM, DEFAULT_TARGET_PPM, FOLLOWS_LOAN)
     floor_ppm = stored.floor_ppm if floor is None else parse_millionths(floor, "--floor", "1", "10")
     target_ppm = stored.target_ppm
     if target is not None:
@@ -53,6 +52,8 @@ def settings_of(
             where="--target",
             remedy="choose a higher target, or auto",
         )
+    if limit is not None and limit.strip().lower() == DEFAULT_DAILY_LIMIT:
+        return GuardSettings(floor_ppm, target_ppm, FOLLOWS_LOAN)
     if limit is not None and may_have_thousands_point(limit):
         raise ConfigError(
             f"{limit!r} is ambiguous: its point may separate thousands",

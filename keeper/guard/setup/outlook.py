@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 
 from keeper.common.units import PPM
+from keeper.guard.history import Usage
 from keeper.guard.loans.stop_loss import stop_source
 from keeper.guard.orders.model import (
     PRICE_SCALE,
@@ -29,7 +30,7 @@ from keeper.venues.underlyings import underlying_of
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """One loan in a gradual price move, within one day's limits.
+    """One loan in a gradual price move, within what is left of today's limits.
 
     Args:
         symbol, unit: the token whose price moves, and "USD" or the token in which it is stated.
@@ -60,15 +61,19 @@ class Outlook:
 
 
 def outlooks(
-    loans: Sequence[tuple[Position, GuardSettings, Sequence[PlannedOrder]]],
+    loans: Sequence[tuple[Position, GuardSettings, Sequence[PlannedOrder], int]],
 ) -> list[Outlook]:
-    """Return the outlook of each loan with a debt. Loans share funds as in the running keeper."""
+    """Return the outlook of each loan with a debt, of whose daily limit some µUSD are spent.
+
+    Loans share funds as in the running keeper.
+    """
     accounts, reserves = [], dict[str, int]()
-    for position, settings, orders in loans:
+    for position, settings, orders, spent in loans:
         offers = list(_offers(position, orders))
         for source, funds in offers:
             reserves.setdefault(source.reserve, funds)
-        accounts.append(PlannedAccount(settings, position, [source for source, _ in offers]))
+        sources = [source for source, _ in offers]
+        accounts.append(PlannedAccount(settings, position, sources, Usage(spent=spent)))
     return list(map(outlook_of, accounts, plan(accounts, reserves), strict=False))
 
 

@@ -39,10 +39,10 @@ from keeper.venues.loans.search import unsearched
 
 DEFAULT_SLIPPAGE_PPM = 10_000
 TOTAL_DAYS = 3
-"""By default an order may use its daily limit this often, and no larger approval is asked for."""
+"""By default an order may use a daily limit below the debt this often, and any other once."""
 MAX_CHOSEN, DUST_DIVISOR = 3, 100
 """Each order costs the owner two confirmations. So at most this many funds are chosen, and none
-below this fraction of the daily limit."""
+below this fraction of the debt or of a lower daily limit."""
 SHARE_PRICE_PPM = 990_000
 """An order stops when its vault's shares are worth less than this part of today's price."""
 MIN_TRANSFER = 10 * USD
@@ -61,7 +61,7 @@ class OrderOptions:
 
     Args:
         funds, keeper_funds: `[CHAIN:]TOKEN` texts, of the owner's and of the keeper's own wallet.
-        total, fixed_fee: in µUSD. A total of 0 stands for `TOTAL_DAYS` daily limits.
+        total, fixed_fee: in µUSD. A total of 0 stands for the default; see `TOTAL_DAYS`.
         fee_ppm, slippage_ppm: of the amount of one use.
         executors: this keeper's guard account first.
         anyone: protection orders name no executor. Bridge orders always do.
@@ -235,7 +235,7 @@ class OrderPlanner:
         return self._best() if text.strip().lower() == AUTO_FUNDS else self._named(text)
 
     def _best(self) -> list[OwnerFunds]:
-        daily = self.account.settings.daily_limit
+        daily = self._within_debt(self.account.settings.daily_limit)
         usable = [
             funds
             for funds in self.found.funds
@@ -251,7 +251,7 @@ class OrderPlanner:
         chosen: list[OwnerFunds] = []
         for funds in filter((own[:MAX_CHOSEN] + gifts[:MAX_CHOSEN]).__contains__, usable):
             # Other tokens are sold or pledged only if the debt's own do not cover one day.
-            enough = self._total() if self.repays_directly(funds) else daily
+            enough = self._within_debt(self._total(daily)) if self.repays_directly(funds) else daily
             if sum(self.share_of(earlier) for earlier in chosen if earlier in own) < enough:
                 chosen.append(funds)
         return chosen
@@ -327,12 +327,24 @@ class OrderPlanner:
         ]
         return earlier[-1] if earlier else default_slippage_ppm(self.position)
 
-    def _total(self) -> int:
-        return self.options.total or TOTAL_DAYS * self.account.settings.daily_limit
+    def _within_debt(self, amount: int) -> int:
+        return min(amount, self.position.debt) if self.position else amount
+
+    def _allows_whole_debt(self) -> bool:
+        limit = self.account.settings.daily_limit * 101 // 100  # interest accrues meanwhile
+        return self.position is not None and limit >= self.position.debt_at(PPM)
+
+    def _total(self, daily: int) -> int:
+        return self.options.total or daily * (1 if self._allows_whole_debt() else TOTAL_DAYS)
 
     def _limits(self, asset: TokenPosition, fee_fixed: int, fee_ppm: int) -> OrderLimits:
-        total = self._total()
-        daily = min(self.account.settings.daily_limit, total)
+        daily, position = self.account.settings.daily_limit, self.position
+        if position and self._allows_whole_debt():
+            # An order counts tokens, whose price can be far from today's when the loan needs them.
+            price_ppm = position.price_at(asset.symbol, PPM) * position.debt_at(PPM)
+            daily = daily * position.debt * PPM // price_ppm if price_ppm else daily
+        total = self._total(daily)
+        daily = min(daily, total)
         cap = max(DEFAULT_FEE_CAP_PPM, fee_ppm) if fee_fixed else fee_ppm
         return OrderLimits(_units(asset, daily), _units(asset, total), fee_fixed, fee_ppm, cap)
 

@@ -16,7 +16,8 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
 from keeper.common.timing.clock import CLOCK
-from keeper.common.units import PPM, USD, ChainId
+from keeper.common.units import PPM, ChainId
+from keeper.guard.budget import default_limit
 from keeper.guard.discovery.funds import FoundFunds, find_funds
 from keeper.guard.discovery.loans import find_loans
 from keeper.guard.history import usage_of
@@ -32,6 +33,7 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.drafts import draft_file, read_draft
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import Intent
+from keeper.guard.setup.options import DEFAULT_TARGET_PPM
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.setup.swap_routes import kept_debts
 from keeper.guard.store import UNCANCELLED, GuardStore, OrderKey
@@ -41,7 +43,6 @@ from keeper.venues.loans.protocols import BUILT_IN
 from keeper.venues.loans.search import noting, unsearched
 
 Chains = Mapping[ChainId, EvmChain]
-DEFAULT_SETTINGS = GuardSettings(PPM, 1_500_000, 10_000 * USD)
 
 
 def loan_of(guard: GuardContext, account: GuardedAccount) -> Loan | None:
@@ -74,9 +75,9 @@ def stored_intent(store: GuardStore, owner: bytes) -> Intent:
 
 def new_account(intent: Intent, venue: str, position: Position) -> GuardedAccount:
     """Return a loan that is not guarded yet, with the address's settings as far as they suit it."""
-    limit = intent.of(venue).daily_limit or DEFAULT_SETTINGS.daily_limit
+    limit = intent.of(venue).daily_limit or default_limit(position)
     floor = intent.floor_ppm if intent.floor_ppm <= position.health_ppm else PPM
-    target = DEFAULT_SETTINGS.target_ppm if intent.target_ppm is None else intent.target_ppm
+    target = DEFAULT_TARGET_PPM if intent.target_ppm is None else intent.target_ppm
     if position.rule.is_mostly_correlated:
         floor, target = PPM, AUTO
     return GuardedAccount(intent.owner, venue, GuardSettings(floor, target, limit), intent.sources)

@@ -34,8 +34,7 @@ _GUARD = {
     "limit": AlertKind(
         ACT, MAY_FAIL, "guard", "A daily limit is used up.", "The daily limit is available again",
         "The guard has spent the account's `--max` for the day.",
-        "Run the command in the alert, which has the limit that the account"
-        " needs.",
+        "Run the command in the alert, which raises the limit.",
     ),
     "overdue": AlertKind(
         ACT, MAY_FAIL, "guard", "A rescue is overdue.", "The rescue has ended",

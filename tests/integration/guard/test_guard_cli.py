@@ -185,7 +185,7 @@ async def test_a_correlated_pair_gets_its_own_target(anvil_binary: Path, tmp_pat
         assert "--target auto" in str(rows)
 
 
-async def test_a_limit_fits_a_new_loan_and_a_stored_one_stays(anvil_binary, tmp_path):
+async def test_a_default_limit_rises_with_the_debt_and_a_chosen_one_stays(anvil_binary, tmp_path):
     async with lending(anvil_binary) as env:
         owner = env.harness.accounts[OWNER]
         await env.aave.borrow(owner, env.weth, 100 * ETHER, env.usdc, 100_000 * USD)
@@ -195,6 +195,8 @@ async def test_a_limit_fits_a_new_loan_and_a_stored_one_stays(anvil_binary, tmp_
             keeper(home, "add", owner, "--venue", "aave", *options)
             return json.loads(keeper(home, "list", "--json"))[0]["max"]
 
-        assert await trio.to_thread.run_sync(limit_after) == "$33,000"
+        assert await trio.to_thread.run_sync(limit_after) == "$100,000"
+        await env.aave.borrow(owner, env.weth, 100 * ETHER, env.usdc, 100_000 * USD)
+        assert await trio.to_thread.run_sync(limit_after) == "$200,000"
         assert await trio.to_thread.run_sync(limit_after, "--max", "10000") == "$10,000"
         assert await trio.to_thread.run_sync(limit_after) == "$10,000"

@@ -76,15 +76,16 @@ async def test_loans_and_funds_are_found_although_a_chain_is_down(
             assert "USDC on Arbitrum One: $9,000. Usable with --funds" in output
             listed = printed_json(await keeper("guard", "list", "--json"))
             assert {row["venue"]: row["max"] for row in listed} == {
-                "base": "$39,000",
-                f"base-morpho_blue/0x{morpho.id.hex()}": "$10,000",
+                "base": "$120,000",
+                f"base-morpho_blue/0x{morpho.id.hex()}": "$4,300",
             }
 
             sign = ("guard", "add", owner, "--key", tmp_path / "key", "--sell", "weth")
             await stage.aave.configurator.tx("setReservePause", usdc.address, True)
             assert "cannot be withdrawn now" in await keeper(*sign, "--funds", vault.address)
             await stage.aave.configurator.tx("setReservePause", usdc.address, False)
-            assert "Under guard" in await keeper(*sign, "--funds", vault.address, "--total", "5000")
+            refusal = await keeper(*sign, "--funds", vault.address, "--total", "5000")
+            assert "the orders are stored, but the account is not protected" in refusal
         orders = stored(tmp_path / "home")
         with serve(lambda *_: (503, {})) as url:  # a renewal still finds the earlier orders' vault
             monkeypatch.setattr(morpho_api, "MORPHO_API", url)
@@ -323,7 +324,7 @@ async def test_a_safe_with_two_owners_confirms_later(anvil_binary, tmp_path, mon
 
         assert ONLY_THE_KEEPER_IS_MISSING.search(await while_mining(stage, with_page, visit, *add))
         assert len(wallet.confirmed) == 4, "deployment, approval, orders and gas"
-        assert await usdc.call("allowance", safe, PROTECT) == 30_000 * USD
+        assert await usdc.call("allowance", safe, PROTECT) == 12_000 * USD
 
 
 @pytest.mark.long

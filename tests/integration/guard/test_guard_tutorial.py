@@ -103,11 +103,11 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
         await step("init", "--quick-keys", "--http-port", port)
         stage.localize(home)
         assert "unprotected: no keeper is running" in await step("guard add", run=in_browser)
-        for text in ("12,000 USDC against 10 WETH", "USDC on Arbitrum", "at most $42.00"):
+        for text in ("12,000 USDC against 10 WETH", "USDC on Arbitrum", "at most $16.80"):
             assert text in shown[0]
         assert config.load(home).venues["base"]["liquidate"] is False
         for token in usdc.values():
-            assert await token.call("allowance", borrower, contract_address()) == 30_000 * USD
+            assert await token.call("allowance", borrower, contract_address()) == 12_000 * USD
         assert (await keeper("guard", "rehearse", borrower)).count("works") == 1
         for row in printed_json(await keeper("wallet", "balances", "--json")):
             if row["gas_for"]:

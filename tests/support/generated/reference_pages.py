@@ -233,8 +233,9 @@ notifications and the metric `keeper_trouble`, on both kinds of keeper.
 
 A guarded account fails `/readyz` if it cannot be read, its rescue is slow or overdue, or it can be
 liquidated. An unprotected account also fails it below its trigger, or if the guard lacks gas or a
-working source of funds. A check without a first result fails `/readyz` with its own code or with
-`starting`.
+working source of funds. So does an account whose funds the mode keeps from the guard, and a loan
+whose limit cannot pay for one rescue. A check without a first result fails `/readyz` with its own
+code or with `starting`.
 
 An alert is resolved once its check has passed for 15 s, or for up to ten minutes if it flaps. It
 stays open while the check has no result. If its subject is removed, it ends as "No longer checked".

@@ -166,7 +166,7 @@ def with_draft(plan: OrderPlan, stored: Mapping[str, Order]) -> tuple[OrderPlan,
 
     def name(planned: PlannedOrder) -> str:
         terms, account = planned.order.terms, planned.account
-        limit = plan.intent.of(account.venue).daily_limit  # a fitted limit moves with the prices
+        limit = plan.intent.of(account.venue).daily_limit  # a default limit moves with the debt
         settings = structs.replace(account.settings, daily_limit=limit)
         choices = _sale_of(plan, planned) or options[account.venue]
         account = structs.replace(account, settings=settings)

@@ -1,6 +1,7 @@
 """Describe a plan for its owner: the worst cost, the warnings and the exact terms. No I/O."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from eth_utils.address import to_checksum_address
 
@@ -11,7 +12,7 @@ from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup import text
 from keeper.guard.setup.comparison import OrderChange
 from keeper.guard.setup.difference import OrderPlan
-from keeper.guard.setup.facts import is_sale
+from keeper.guard.setup.facts import LoanFacts, is_sale
 from keeper.guard.setup.outlook import Outlook, outlooks
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
@@ -25,9 +26,20 @@ def outlooks_of(plan: OrderPlan) -> dict[str, Outlook]:
     for loan in plan.facts.loans:
         if loan.position and not loan.is_repaid:
             venue = loan.account.venue
-            orders = [one for one in plan.standing if one.account.venue == venue]
-            loans[venue] = loan.position, settings.get(venue, loan.account.settings), orders
+            orders = [_unused(one, loan) for one in plan.standing if one.account.venue == venue]
+            chosen = settings.get(venue, loan.account.settings)
+            loans[venue] = loan.position, chosen, orders, loan.spent
     return dict(zip(loans, outlooks(list(loans.values())), strict=True))
+
+
+def _unused(planned: PlannedOrder, loan: LoanFacts) -> PlannedOrder:
+    """Return an order with what earlier rescues have left of its limits."""
+    order = planned.order
+    signed = next((one for one in loan.signed if one.order == order), None)
+    if signed is None:
+        return planned
+    limits = replace(order.terms.limits, daily=signed.daily_left, total=signed.total_left)
+    return replace(planned, order=replace(order, terms=replace(order.terms, limits=limits)))
 
 
 def plan_page(
@@ -103,8 +115,9 @@ def _general_terms(signer: str) -> text.Rows:
         ),
         (
             "Forecast",
-            "It counts only these orders, with one day's full limits. It assumes a running keeper"
-            " and a gradual move. A sudden move past the unguarded price can liquidate the loan.",
+            "It counts only these orders, with what is left of today's limits. It assumes a running"
+            " keeper and a gradual move. A sudden move past the unguarded price can liquidate the"
+            " loan.",
         ),
         ("Revocation", "You can end all orders at any time with `keeper guard revoke`."),
     ]

@@ -71,4 +71,4 @@ def test_the_help_of_add_states_only_defaults_that_apply():
     shown = CliRunner().invoke(app, ["guard", "add", "--help"], env={"COLUMNS": "400"}).output
     assert "[default: 10000]" not in shown
     assert "[default: 0]" not in shown
-    assert "limit that fits the account" in shown
+    assert "a loan's whole debt" in shown

@@ -36,8 +36,8 @@ def options(owner, failing=()):
     ("chosen", "funds", "advised", "edit"),
     [
         ({}, [RICH], "", {}),
-        ({"daily_limit": 9_000 * USD}, [RICH], "--max 130000 ", {"daily_limit": 130_000 * USD}),
-        ({"terms": {"total": 9_000}}, [RICH], "--total 130000 ", {"terms": {"total": 130_000}}),
+        ({"daily_limit": 9_000 * USD}, [RICH], "--max 220000 ", {"daily_limit": 220_000 * USD}),
+        ({"terms": {"total": 9_000}}, [RICH], "--total 220000 ", {"terms": {"total": 220_000}}),
         ({"funds": ("USDC",)}, [in_vault(200_000)], "--funds auto ", {"funds": ("auto",)}),
         ({}, [held("USDC", 900)], "--sell WETH ", {"sell": "WETH"}),
         ({"sell": "WETH"}, [], "", {}),

@@ -48,13 +48,29 @@ def test_interest_and_further_funds_ask_for_no_signature():
     assert len(owner.plan(funds=("auto",)).ending) == 1, "a given option signs anew"
 
 
-@pytest.mark.parametrize(("limit", "daily"), [(None, [130_000]), (10_000 * USD, [])])
+@pytest.mark.parametrize(("limit", "daily"), [(None, [220_000]), (10_000 * USD, [])])
 def test_a_grown_loan_raises_only_a_limit_that_the_owner_did_not_choose(limit, daily):
     owner = signed(held("USDC", 200_000), daily_limit=limit)
     owner.borrow(400_000, USDC=220_000)
     step = owner.sign()
     assert [one.order.terms.limits.daily // USD for one in step.orders] == daily
     assert len(step.ending) == len(daily)
+
+
+@pytest.mark.parametrize(("funds", "units"), [("USDC", 100_000 * USD), ("WETH", 208 * 10**18)])
+def test_a_default_order_allows_the_whole_debt_at_the_liquidation_price(funds, units):
+    owner = Owner(held(funds, 900_000))
+    owner.borrow(500_000, USDC=100_000)  # ether falls from $2,000 to $482
+    limits = owner.sign().orders[0].order.terms.limits
+    assert limits.daily == limits.total == pytest.approx(units, rel=0.005)
+
+
+def test_a_limit_that_a_command_has_raised_renews_an_order_that_still_pays_for_a_rescue():
+    owner = signed(held("USDC", 200_000))
+    owner.borrow(40_000, USDC=15_000)
+    assert not owner.plan().differences, "the keeper alone raises nothing"
+    owner.change(account=owner.plan(funds=("auto",)).planners[0].account)
+    assert [one.order.terms.limits.total for one in owner.sign().orders] == [15_000 * USD]
 
 
 @pytest.mark.parametrize("health", [1.01, 1.119])
@@ -160,14 +176,14 @@ def test_orders_without_an_intent_are_kept_and_renewed_alike():
     terms = {"executors": ["0x" + WBTC.hex()], "fee": 1_000, "days": 30}
     owner = Owner(held("USDC", 9_000, ARBITRUM))
     before = owner.sign(funds=("auto",), stop_loss=STOP, terms=terms).orders
-    owner.intent = Intent(OWNER, OWNER, loans={"base": from_options(OWNER, 10_000 * USD, {})})
+    owner.intent = Intent(OWNER, OWNER, loans={"base": from_options(OWNER, 12_000 * USD, {})})
     owner.intent, owner.now_s = adopted(owner.facts, {}), before[0].order.terms.salt
     assert not owner.plan().differences
     owner.change_orders(left_s=0)
     assert [one.order for one in owner.plan().orders] == [one.order for one in before]
     owner.epochs = {BASE: 1, ARBITRUM: 4}
     owner.intent = adopted(owner.facts, {})
-    assert owner.intent.of("base") == LoanIntent(daily_limit=10_000 * USD)
+    assert owner.intent.of("base") == LoanIntent(daily_limit=12_000 * USD)
     assert {one.order.terms.executors for one in owner.plan().orders} == {(KEEPER,)}
 
 

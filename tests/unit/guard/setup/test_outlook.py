@@ -12,6 +12,7 @@ from tests.unit.guard.setup.sample_funds import (
     ACCOUNT,
     ARBITRUM,
     POOL,
+    USD,
     held,
     planned,
     planner,
@@ -19,7 +20,7 @@ from tests.unit.guard.setup.sample_funds import (
 
 
 def prices(plans, orders, loans=1):
-    one = outlooks([(plans.position, ACCOUNT.settings, orders)] * loans)[0]
+    one = outlooks([(plans.position, ACCOUNT.settings, orders, 0)] * loans)[0]
     assert (one.symbol, one.unit, one.price) == ("WETH", "USD", 2_000)
     assert round(one.liquidation_price) == 1_446
     return [price and round(price) for price in (one.acts_at, one.sells_at, one.guarded_price)]
@@ -61,3 +62,13 @@ def test_the_chart_shows_every_accepted_stop_loss_once(stop):
     (card,) = form_of(plan, plan, None)["loans"]
     sales = [mark for mark in card["chart"]["marks"] if mark["kind"] in ("sells", "stops")]
     assert [mark["price"] for mark in sales] == [f"${stop:,}"]
+
+
+def test_the_page_counts_what_rescues_have_used_of_the_limits():
+    owner = Owner(held("USDC", 90_000))
+    owner.sign(daily_limit=5_000 * USD)
+    owner.change(spent=4_768 * USD)
+    owner.change_orders(daily_left=232 * USD)
+    (card,) = form_of(owner.plan(), owner.plan(), None)["loans"]
+    assert card["state"] == "soon"
+    assert card["outcome"].endswith("Your choices allow $232.")
