@@ -1,7 +1,7 @@
 """`keeper mode`: show or change whether the keeper sends transactions.
 
 In shadow mode the keeper decides on live data, in dry mode it also simulates its transactions, and
-in live mode it sends them. Shadow mode also executes the guard's signed orders.
+in live mode it sends them. Shadow mode also sends the guard's permitted rescues.
 """
 
 from contextlib import closing
@@ -41,15 +41,15 @@ def mode(
     else:
         console().print(f"keeper.toml sets {settings.modes_text}. {outcome}".strip(), markup=False)
         if to and settings.node.mode == "shadow" and (settings.home / "guard.db").exists():
-            _mention_orders(settings)
+            _mention_guard(settings)
 
 
-def _mention_orders(settings: config.Config) -> None:
+def _mention_guard(settings: config.Config) -> None:
     from keeper.guard.wiring import open_store  # the other uses of the command do not load it
 
     with closing(open_store(settings, read_only=True)) as store:
-        if store.permits() and (store.orders() or store.signed_orders()):
-            console().print("The guard still executes signed orders. `keeper mode dry` stops that.")
+        if store.permits() and store.guarded_accounts():
+            console().print("The guard still sends rescues. `keeper mode dry` stops that.")
 
 
 def _write(settings: config.Config, to: str) -> config.Config:

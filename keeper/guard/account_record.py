@@ -9,7 +9,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.common.timing.clock import NEVER, Clock, Instant
 from keeper.guard.history import MAX_LATE_S, RouteHealth, Usage
-from keeper.guard.permits import HeldOrders
+from keeper.guard.permits import Permission
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
 from keeper.guard.port import AccountReading, RescueProgress, VenueReading
 from keeper.guard.protection import STALE_S, AccountProtection, ProtectionState, assess, unknown
@@ -50,7 +50,7 @@ class AccountRecord:
 
     `recorded` are the methods logged outside live mode since the account fell below its trigger.
     `unchecked_since` is the first of the readings in a row in which a source awaited its check.
-    `held` is empty in live mode.
+    `permission` is empty in live mode.
     """
 
     account: GuardedAccount
@@ -61,7 +61,7 @@ class AccountRecord:
     decision: AccountPlan | None = None
     recorded: set[RescueMethod] = field(default_factory=set)
     unchecked_since: Instant = NEVER
-    held: HeldOrders = field(default_factory=HeldOrders)
+    permission: Permission = field(default_factory=Permission)
 
     def observe(self, reading: AccountReading, read_at: Instant) -> None:
         """Take a new reading."""
@@ -87,9 +87,7 @@ class AccountRecord:
         blocked = routes.obstacles(self.reading.sources, reserves, missing)
         # Reductions are unwinds that are used only for the legs of a group.
         offered = [*self.reading.sources, *self.reading.reductions]
-        for source in (
-            self.held.limit(self.account.key, offered) if self.held.permitted else offered
-        ):
+        for source in self.permission.limit(self.account.key, offered, reserves, state.debt):
             reason = blocked.get(source.id) or source.unusable or paused.get(source.id, "")
             seconds = max(source.seconds, routes.seconds.get(source.id, 0))
             same = (reason, seconds) == (source.unusable, source.seconds)
@@ -108,14 +106,14 @@ class AccountRecord:
         age_s, gas, orders = clock.age_s(self.read_at), self.reading.gas, self.reading.orders
         protection = assess(
             self.planned, self.decision, progress, age_s=age_s, now_s=clock.unix_s(),
-            live=live, has_orders=bool(self.held.signed), error=problem, gas=gas,
+            live=live, has_orders=bool(self.permission.signed), error=problem, gas=gas,
         )  # fmt: skip
         error = protection.reason if age_s > STALE_S else ""
         if self.decision.actions and not error and self.feed.actions.failing_s > MAX_LATE_S:
             protection = _unable_to_act(protection, self.feed.actions.failure)
         return AccountStatus(
             self.account, protection, self.planned, self.decision, error, fault, gas, orders,
-            orders_only=bool(self.held.permitted),
+            permission=self.permission,
         )  # fmt: skip
 
 

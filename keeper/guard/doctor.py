@@ -1,7 +1,7 @@
 """`keeper doctor`: report the protection of every guarded account.
 
 The guard protects the owner's positions from liquidation. It sends from the account of the role
-`SETTLEMENT`, in live mode or under signed orders.
+`SETTLEMENT`, in live mode or with a permit (`permits.py`).
 """
 
 from keeper.common.condition import Remedy
@@ -100,7 +100,7 @@ def grade_account(
         steps.insert(0, remedy_of(status, funding_address, live=live))
     remedy = "\n".join(f"{step.text} {step.command}".rstrip() for step in dict.fromkeys(steps))
     tolerable = state is ProtectionState.PROTECTED or state in _TOLERABLE
-    only_observes = not (live or status.orders_only or protection.is_withheld)
+    only_observes = not (live or status.permission.sends or protection.is_withheld)
     tolerable |= only_observes and state is ProtectionState.UNPROTECTED
     return (warning if tolerable else failure)("guard", text, remedy)
 

@@ -1,19 +1,28 @@
-"""Decide what the guard may send in shadow mode: only rescues under an owner's signed orders.
+"""Decide what the guard may send in shadow mode. Every other mode sends all or nothing.
 
-The command that stores an order also stores its permit, which covers all orders of that account.
-Orders from release 0.7 and earlier have none, so an upgrade never makes a home send.
+An upgrade must never make a home send, so each permission is a stored *permit*. Adding a loan
+stores one for all of its sources. Signing an order stores one for all orders of that account, which
+is all that an exchange account gets, and all that a loan from release 0.8 or earlier has.
 """
 
-from collections.abc import Container, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 
 from keeper.guard.port import FundingSource
-from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode
 
 MAX_DELIVERIES = 16
 """A transfer's later attempts at delivery are cancelled after a restart, and then made again."""
+WITHHELD = "the keeper may send only the rescues under signed orders"
+DUST_DIVISOR = 100
+"""Anyone can send the guard dust, so funds below this fraction of the debt are not withheld."""
+
+
+def loan_key(account: bytes) -> bytes:
+    """Return the key of the permit for all sources of a loan."""
+    return b"loan " + account
 
 
 def order_key(account: bytes, use: FundingSource | Rescue) -> bytes:
@@ -24,27 +33,61 @@ def order_key(account: bytes, use: FundingSource | Rescue) -> bytes:
     return use.order or (account if use.method is RescueMethod.UNWIND else b"")
 
 
+def is_permitted(permits: Container[bytes], rescue: Rescue) -> bool:
+    """Return whether some permits cover a rescue."""
+    return loan_key(rescue.account) in permits or order_key(rescue.account, rescue) in permits
+
+
 @dataclass(frozen=True, slots=True)
-class HeldOrders:
-    """The keys of one account's signed orders outside live mode, and of those that may be used."""
+class Permission:
+    """What the guard may send for one account outside live mode.
+
+    Args:
+        signed, permitted: the keys of its signed orders, and of those that may be used.
+        is_whole: all of its sources may be used.
+        can_be_whole: if it is a loan, repeating `keeper guard add` would permit that.
+    """
 
     signed: frozenset[bytes] = frozenset()
     permitted: frozenset[bytes] = frozenset()
+    is_whole: bool = False
+    can_be_whole: bool = False
 
-    def limit(self, account: bytes, sources: Iterable[FundingSource]) -> list[FundingSource]:
-        """Return the sources under the permitted orders."""
-        return [source for source in sources if order_key(account, source) in self.permitted]
+    @property
+    def sends(self) -> bool:
+        """Whether any of its rescues is sent."""
+        return self.is_whole or bool(self.permitted)
+
+    def limit(
+        self,
+        account: bytes,
+        sources: Iterable[FundingSource],
+        reserves: Mapping[str, int],
+        debt: int,
+    ) -> Iterator[FundingSource]:
+        """Yield the sources to plan with. Funds beside permitted orders are shown as unusable."""
+        for source in sources:
+            if self.is_whole or not self.permitted or order_key(account, source) in self.permitted:
+                yield source
+            elif reserves.get(source.reserve, 0) * DUST_DIVISOR > debt:
+                yield replace(source, unusable=WITHHELD)
+
+
+def without_permit(store: GuardStore, loans: Iterable[GuardedAccount]) -> set[bytes]:
+    """Return the keys of those loans whose sources are not all permitted."""
+    permits = store.permits()
+    return {loan.key for loan in loans if loan_key(loan.key) not in permits}
 
 
 def task_keys(store: GuardStore, permits: Container[bytes]) -> Iterator[bytes]:
-    """Yield the keys of the transactions of the stored rescues that use a permitted order."""
+    """Yield the keys of the transactions of the stored rescues that some permits cover."""
     for rescue in store.rescues():
-        if order_key(rescue.account, rescue) in permits:
+        if is_permitted(permits, rescue):
             yield from map(rescue.key, range(len(rescue.sends) + MAX_DELIVERIES))
 
 
-def held_orders(store: GuardStore, mode: Mode, keeper: str) -> dict[bytes, HeldOrders]:
-    """Return the orders by account key, except those for the wallet of the address `keeper`."""
+def permissions(store: GuardStore, mode: Mode, keeper: str) -> dict[bytes, Permission]:
+    """Return them by account key. An order for the wallet of `keeper` counts as its own funds."""
     if mode is Mode.LIVE:
         return {}
     signed = {account: {account} for account in store.orders()}
@@ -57,7 +100,9 @@ def held_orders(store: GuardStore, mode: Mode, keeper: str) -> dict[bytes, HeldO
             if "0x" + one.order.terms.owner.hex() != keeper.lower()
         )
     permits = store.permits() if mode is Mode.SHADOW else frozenset()
-    return {
-        key: HeldOrders(frozenset(own), frozenset(own if permits & own else ()))
-        for key, own in signed.items()
-    }
+    found = {}
+    for account in store.guarded_accounts():
+        own, is_whole = frozenset(signed.get(account.key, ())), loan_key(account.key) in permits
+        permitted = own if is_whole or permits & own else frozenset()
+        found[account.key] = Permission(own, permitted, is_whole, mode is Mode.SHADOW)
+    return found

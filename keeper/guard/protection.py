@@ -14,6 +14,7 @@ from keeper.common.formatting import duration, percent, ratio
 from keeper.common.units import NO_DEBT, PPM, USD
 from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_of
 from keeper.guard.margin.state import MarginState
+from keeper.guard.permits import WITHHELD
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import NOT_SIMULATED, AccountState, RescueProgress
 from keeper.guard.rescue import RescueMethod
@@ -117,8 +118,8 @@ class AccountProtection:
     def is_failing(self) -> bool:
         """Whether the guard cannot do its work, which fails /readyz and stops the heartbeat.
 
-        An account above its trigger does not count if it only lacks funds, if it has neither
-        orders nor funds outside live mode, or if the guard can only read it.
+        An account above its trigger does not count if it only lacks funds, or if the guard can
+        only read it.
         """
         if self.is_withheld:
             return True
@@ -220,9 +221,10 @@ def assess(
     if state is ProtectionState.RESCUING and failing_s > MAX_LATE_S:  # a retry gets no new time
         state, cause = ProtectionState.OVERDUE, failure_of(failed[-1], progress)
         reason += f"; every attempt has failed for {duration(failing_s)} ({cause})"
-    is_withheld = (
-        _is_limited(account, decision) if live else has_orders or _has_funds(account, decision)
-    )
+    if live:
+        is_withheld = _is_limited(account, decision) or has_withheld_funds(account)
+    else:
+        is_withheld = has_orders or _has_funds(account, decision)
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,
         sudden_fall_ppm=covered_fall(account.state), slow=slow,
@@ -261,6 +263,11 @@ def coverage_text(state: AccountState, gradual_ppm: int) -> str:
     return f"it survives a sudden {sudden}, and the funds cover a gradual {gradual}"
 
 
+def has_withheld_funds(account: PlannedAccount) -> bool:
+    """Return whether the guard holds funds beside the orders to which its permit limits it."""
+    return any(source.unusable == WITHHELD for source in account.sources)
+
+
 def _is_limited(account: PlannedAccount, decision: AccountPlan) -> bool:
     """Return whether a loan's daily limit, or a bound of an order, keeps it from a full rescue."""
     if not isinstance(account.state, Position) or decision.available >= decision.full_rescue:
@@ -270,7 +277,7 @@ def _is_limited(account: PlannedAccount, decision: AccountPlan) -> bool:
 
 
 def _has_funds(account: PlannedAccount, decision: AccountPlan) -> bool:
-    """Return whether live mode would let a loan survive a larger fall."""
+    """Return whether the guard's funds would let a loan survive a larger fall."""
     state = account.state
     return isinstance(state, Position) and covered_fall(state, decision) > covered_fall(state)
 

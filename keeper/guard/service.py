@@ -19,7 +19,7 @@ from keeper.guard.account_record import AccountRecord, VenueFeed
 from keeper.guard.hedges import Hedges
 from keeper.guard.history import phase_of
 from keeper.guard.journal import Blocking, RescueJournal
-from keeper.guard.permits import HeldOrders, held_orders
+from keeper.guard.permits import Permission, permissions
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import GuardedVenue, Phase, Reserve, VenueDirectory
 from keeper.guard.rescue import GuardedAccount
@@ -37,7 +37,7 @@ class Guard:
     """Guards accounts with one keeper's funds.
 
     Args:
-        mode: live mode sends every rescue, and shadow mode those under permitted orders.
+        mode: live mode sends every rescue, and shadow mode the permitted ones (`permits.py`).
         blocking: runs database writes; by default in a thread.
         background: the accounts are other people's, so they are read less often, and their
             requests wait for those of the operator's own accounts.
@@ -102,13 +102,13 @@ class Guard:
         self.owners = frozenset(account.owner for account in accounts)
         for loop in self._loops.values():
             loop.records = []
-        held = held_orders(self.store, self.mode, self.venues.funding_address)
+        allowed = permissions(self.store, self.mode, self.venues.funding_address)
         grouped = {leg.account for group in self.hedging.groups for leg in group.legs}
         for account in accounts:
             record = previous.pop(account.key, AccountRecord(account))
-            record.held = held.get(account.key, HeldOrders())
+            record.permission = allowed.get(account.key, Permission())
             if account.key in grouped:  # a sale would unbalance it, since no exchange gets orders
-                record.held = HeldOrders(record.held.signed)
+                record.permission = Permission(record.permission.signed)
             record.account, self._state.records[account.key] = account, record
             try:
                 loop = self._loop_of(self.venues.for_account(account))
@@ -186,6 +186,11 @@ class Guard:
     def try_settings(self, account: GuardedAccount) -> None:
         """Plan again with other settings for an account that was read. Nothing is stored."""
         self._state.records[account.key].account = account
+        self._state.plan()
+
+    def try_permit(self, account: GuardedAccount) -> None:
+        """Plan again as if a loan that was read had been added. Nothing is stored."""
+        self._state.records[account.key].permission = Permission(is_whole=self.mode is Mode.SHADOW)
         self._state.plan()
 
     def reserves(self) -> dict[str, Reserve]:

@@ -73,7 +73,7 @@ class GuardState:
 
     def sends(self, record: AccountRecord) -> bool:
         """Return whether an account's rescues are sent."""
-        return self.live or bool(record.held.permitted)
+        return self.live or record.permission.sends
 
     def observe(self, feed: VenueFeed, reading: VenueReading) -> None:
         """Take a venue's new reading."""

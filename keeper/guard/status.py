@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from keeper.common.condition import Remedy
@@ -11,6 +11,7 @@ from keeper.common.formatting import ratio
 from keeper.common.json_object import ApiObject, Json
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
+from keeper.guard.permits import Permission
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import SignedOrderStatus
 from keeper.guard.protection import AccountProtection, ProtectionState
@@ -55,9 +56,8 @@ class AccountStatus:
     """What is known about one account. `planned` and `decision` are None before its first reading.
 
     `error` is why the account cannot be read now, and `fault` is the network failure behind it.
-    `gas` is what a rescue needs on each chain. With `orders_only`, the keeper is in shadow mode,
-    and executes the account's signed orders. `liquidation` describes a liquidation that people are
-    shown in place of "protected".
+    `gas` is what a rescue needs on each chain. `permission` is what the guard may send outside live
+    mode. `liquidation` describes a liquidation that people are shown in place of "protected".
     """
 
     account: GuardedAccount
@@ -69,7 +69,7 @@ class AccountStatus:
     gas: tuple[GasNeed, ...] = ()
     orders: tuple[SignedOrderStatus, ...] = ()
     advice: OrderAdvice | None = None
-    orders_only: bool = False
+    permission: Permission = field(default_factory=Permission)
     liquidation: str = ""
 
     @property

@@ -174,11 +174,11 @@ class GuardStore:
         self._edits += 1
 
     def permits(self) -> frozenset[bytes]:
-        """Return the keys of the orders that the guard may execute in shadow mode."""
+        """Return the keys of the loans and orders for which the guard sends in shadow mode."""
         return frozenset(key for (key,) in self._store.read("SELECT key FROM guard_permit"))
 
     def permit(self, *keys: bytes) -> None:
-        """Add to `permits`. A permit outlasts its order, whose last transfer may need delivery."""
+        """Add to `permits`. A permit is never removed, because a transfer may need delivery."""
         with self._store.durable() as connection:
             rows = [(key,) for key in keys]
             connection.executemany("INSERT OR IGNORE INTO guard_permit VALUES (?)", rows)

@@ -87,8 +87,8 @@ class NodeSection(Section, frozen=True):
     mode: Annotated[
         str,
         about(
-            "off (read chains), shadow (decide locally, and execute only the guard's "
-            "signed orders), dry (simulate, send nothing) or live."
+            "off (read chains), shadow (decide locally, and send only the guard's rescues of "
+            "loans and under signed orders), dry (simulate, send nothing) or live."
         ),
     ]
     password_file: Annotated[

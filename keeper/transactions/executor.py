@@ -120,7 +120,7 @@ class Executor:
         return lower
 
     def for_signed_orders(self, resumed: Iterable[bytes] = ()) -> Self:
-        """Return the executor for orders that an owner has signed for this keeper's guard.
+        """Return the executor for the rescues that this keeper's guard is permitted to send.
 
         In shadow mode it sends from the settlement account, while this one still sends nothing. In
         the other modes it is this one. It cancels the tasks that live mode has left open, except

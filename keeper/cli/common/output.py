@@ -24,7 +24,7 @@ Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin acc
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 MODE_HELP = (
     "off only follows the chains; shadow decides on live data, simulates liquidations on lending"
-    " markets, and sends only the rescues under orders that an owner signed for its guard; dry"
+    " markets, and sends only the guard's rescues of loans and those under signed orders; dry"
     " simulates all transactions and sends none; live sends them."
 )
 

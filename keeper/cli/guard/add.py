@@ -1,5 +1,6 @@
 """`keeper guard add`: find an address's loans, guard them, and set up its orders."""
 
+import sys
 from collections.abc import Sequence
 from decimal import Decimal
 from functools import partial
@@ -22,6 +23,7 @@ from keeper.common.amounts import parse_number
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
+from keeper.guard.permits import loan_key, without_permit
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.accounts import AccountOptions
 from keeper.guard.setup.adoption import MAX_DAYS, MIN_DAYS, with_options
@@ -38,6 +40,7 @@ from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
 from keeper.guard.setup.signing.grant import grant_orders
 from keeper.guard.setup.signing.signers import payer_proposal, signer_of, validate_plan
+from keeper.guard.store import GuardStore
 
 _ORDERS = "Orders"
 _ORDER_TERMS = ("total", "fee", "fixed_fee", "days", "executors", "publish", "signatures")
@@ -184,6 +187,14 @@ async def add(
             rich_help_panel=_ORDERS,
         ),
     ] = None,
+    yes: Annotated[
+        bool,
+        typer.Option(
+            "--yes",
+            help="Let the guard use its own funds for a loan that release 0.8 or earlier added,"
+            " without asking first.",
+        ),
+    ] = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -194,8 +205,8 @@ async def add(
     to send; the value `none` withdraws such a choice. The keeper stores all choices. Without new
     ones, the command signs and cancels only what today's loans and funds call for.
 
-    The guard executes signed orders in shadow and live mode. If it could not use them, the
-    command fails.
+    The guard rescues an added loan in shadow and live mode, also with its own funds. If it could
+    not use the signed orders, the command fails.
     """
 
     def is_given(name: str) -> bool:
@@ -279,6 +290,7 @@ async def add(
     guard.write_venues(print_progress)
     guarded = [one for one in accounts if not intent.of(one.venue).excluded]
     with guard.open_database() as store:
+        has_consented = _permit_loans(guard, store, accounts, yes=yes)
         save_accounts(store, intent, guarded)
         save_keeper_orders(store, own)
         for name, account, orders in zip(names, accounts, copies, strict=True) if copied else ():
@@ -287,9 +299,10 @@ async def add(
         print_progress("note: no order needs to change")
     if plan and not await grant_orders(guard, plan, wallet):
         return
-    if signs or keeper_funds or copied:
+    changes_orders = bool(signs or keeper_funds or copied)
+    if changes_orders or has_consented:
         reports, failing = await _final_reports(guard, guarded, reports)
-    elif facts:
+    if facts and not changes_orders:
         first_step = sum(name != "to do" for name, _ in reports[-1])
         reports[-1][first_step:first_step] = await _offer(guard, plan_orders(intent, facts))
     if plan:  # until here, an interrupted command resumes with the same orders
@@ -301,6 +314,20 @@ async def add(
             f"the orders are stored, but the account is not protected: {'; '.join(failing)}",
             remedy="remove that cause, and check with `keeper guard explain`",
         )
+
+
+def _permit_loans(
+    guard: GuardContext, store: GuardStore, accounts: Sequence[GuardedAccount], *, yes: bool
+) -> bool:
+    """Permit all sources of new loans. Return whether the user extends that to stored ones."""
+    loans = without_permit(store, (one for one in accounts if not guard.is_exchange(one.venue)))
+    earlier = loans & {one.key for one in store.guarded_accounts()}
+    has_terminal = sys.stdin is not None and sys.stdin.isatty()
+    if earlier and not yes and has_terminal and guard.settings.node.mode == "shadow":
+        question = "May the guard now also spend its own funds on these loans, in shadow mode?"
+        yes = typer.confirm(question, err=True)
+    store.permit(*map(loan_key, loans if yes else loans - earlier))
+    return bool(earlier) and yes
 
 
 async def _final_reports(

@@ -17,7 +17,7 @@ from keeper.common.condition import Remedy
 from keeper.common.formatting import duration, percent, ratio
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, USD
-from keeper.guard.dashboard.alerts import remedy_of
+from keeper.guard.dashboard.alerts import permitting_step, remedy_of
 from keeper.guard.drafts import draft_of
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
@@ -242,9 +242,9 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
         and status.advice
         and status.protection.basic.state is ProtectionState.PROTECTED
     ):
-        remedies.append(remedy_of(status, address, live=not status.orders_only))
-    if not (guard.live or status.orders_only):
-        remedies.append(remedy_of(status, address, live=False))
+        remedies.append(remedy_of(status, address, live=True))
+    if not guard.live and (step := permitting_step(status)):
+        remedies.append(step)
     remedies += [step for concern in status.protection.concerns for step in concern.remedies]
     steps += [f"{remedy.text} {remedy.command}".rstrip() for remedy in dict.fromkeys(remedies)]
     if not running:

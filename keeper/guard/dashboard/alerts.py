@@ -16,7 +16,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.planner import Shortage, needed_limit
 from keeper.guard.port import KeyRefused
-from keeper.guard.protection import STALE_S, ConcernKind, ProtectionState
+from keeper.guard.protection import STALE_S, ConcernKind, ProtectionState, has_withheld_funds
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.status import AccountStatus
 from keeper.node.monitoring.alerts import Urgency
@@ -48,9 +48,8 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
         return Remedy(
             "Repay debt or add margin yourself if you can. For details:", "keeper guard history"
         )
-    needs_own_funds = protection.shortage is Shortage.FUNDS and not status.orders
-    if not live and (needs_own_funds or not status.orders_only):
-        return Remedy("Let the keeper send transactions:", "keeper mode live")
+    if not live and (step := permitting_step(status)):
+        return step
     if step := _unblocking_step(status):
         return step
     if status.advice and status.advice.remedy and protection.shortage is not Shortage.GAS:
@@ -80,6 +79,20 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
                 return Remedy(f"Increase {source.name} at the exchange, and check:", command)
         return Remedy(f"Send {_needed_tokens(status)} to", funding_address)
     return _key_step(status) or Remedy("See all funding sources:", f"keeper guard explain {owner}")
+
+
+def permitting_step(status: AccountStatus) -> Remedy | None:
+    """Return the step that lets a keeper outside live mode send what an account needs."""
+    permission, planned, account = status.permission, status.planned, status.account
+    needs_own_funds = status.protection.shortage is Shortage.FUNDS and not status.orders
+    needs_own_funds |= planned is not None and has_withheld_funds(planned)
+    if permission.is_whole or (permission.permitted and not needs_own_funds):
+        return None
+    if permission.can_be_whole and planned and isinstance(planned.state, Position):
+        owner = "0x" + account.owner.hex()
+        command = f"keeper guard add {owner} --venue {account.venue} --yes"
+        return Remedy("Let the guard use all funds of this loan:", command)
+    return Remedy("Let the keeper send transactions:", "keeper mode live")
 
 
 def _unblocking_step(status: AccountStatus) -> Remedy | None:
@@ -115,7 +128,7 @@ def _alert_kind(status: AccountStatus, *, live: bool) -> str:
     if state in _PENDING_STATES:
         return {ProtectionState.UNKNOWN: "unread"}.get(state, state.value)
     assert planned is not None
-    sends = live or status.orders_only
+    sends = live or status.permission.sends
     used_up = planned.budget.left < USD
     if sends and protection.shortage is Shortage.LIMIT and (used_up or protection.endangered):
         return "limit"

@@ -166,7 +166,7 @@ class GuardDashboard:
         # APPLIED and REVERTED are the phases DONE and FAILED before finality. `outgoing` marks a
         # withdrawal of profit, `venue` is set at exchanges, and NOT_NEEDED is a revert reason.
         if rescue.state is RescueState.RECORDED:
-            urgency, text = Urgency.SOON, f"{name} needed {amount}; only live mode sends it"
+            urgency, text = Urgency.SOON, f"{name} needed {amount}; the keeper may not send it"
         elif rescue.state is RescueState.SUPERSEDED:
             urgency, text = Urgency.INFO, f"A rescue of {name} with {amount} was no longer needed"
         elif result == UNREPORTED:

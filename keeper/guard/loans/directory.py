@@ -21,7 +21,7 @@ from keeper.guard.loans.execution import RescueTracker
 from keeper.guard.loans.lending import LendingChain, LendingServices
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.quotes import RouteQuotes
-from keeper.guard.permits import held_orders, order_key, task_keys
+from keeper.guard.permits import permissions, task_keys
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.own_bridge import OwnBridge
 from keeper.guard.sources.own_funds import OwnFunds
@@ -77,7 +77,7 @@ class LendingVenues:
         role = SenderRole.URGENT if for_fee else SenderRole.SETTLEMENT
         attestations = AttestationStore(store.database)
         self.tracker = RescueTracker(
-            executor, self.balances, self.routes, fetch, role, attestations, self._is_permitted
+            executor, self.balances, self.routes, fetch, role, attestations, self._current_permits
         )
         self._shared = SourceServices(self.balances, self.routes, self.tracker, for_fee)
         self._sources = [] if for_fee else [source(self._shared) for source in SOURCES]
@@ -95,9 +95,9 @@ class LendingVenues:
             if self._version is not None:  # a command may have moved funds on any chain
                 self.balances.poll_faster()
             self._load_signed_orders()
-            held = held_orders(self._store, Mode.SHADOW, self.funding_address)
+            allowed = permissions(self._store, Mode.SHADOW, self.funding_address)
             self._permits = self._permits.union(
-                self._store.permits(), *(orders.permitted for orders in held.values())
+                self._store.permits(), *(one.permitted for one in allowed.values())
             )
             if self._permits:  # a signer that fails is then reported before a rescue needs it
                 self._executor.for_signed_orders(task_keys(self._store, self._permits))
@@ -106,9 +106,9 @@ class LendingVenues:
             self._version = version
         return self._sources
 
-    def _is_permitted(self, rescue: Rescue) -> bool:
+    def _current_permits(self) -> frozenset[bytes]:
         self.sources()
-        return order_key(rescue.account, rescue) in self._permits
+        return self._permits
 
     def _load_signed_orders(self) -> None:
         signed, now_s = self._store.signed_orders(), self.balances.clock.unix()

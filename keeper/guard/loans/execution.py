@@ -9,7 +9,7 @@ rescue is simply executed again. Only a transfer has a `crossing` and a `departu
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -63,10 +63,10 @@ class RescueTracker:
         fetch: Fetch,
         role: SenderRole = SenderRole.SETTLEMENT,
         attestations: AttestationStore | None = None,
-        is_permitted: Callable[[Rescue], bool] = lambda _: False,
+        permits: Callable[[], Container[bytes]] = frozenset,
     ) -> None:
         self._executor, self._balances, self._clock = executor, balances, balances.clock
-        self.tasks = tasks = RescueTasks(executor, balances, role, is_permitted)
+        self.tasks = tasks = RescueTasks(executor, balances, role, permits)
         self.transfers = RescueTransfers(executor, tasks, balances, routes, fetch, attestations)
         self._refusals: dict[bytes, str] = {}
         self._send_errors: dict[bytes, str] = {}
@@ -82,7 +82,7 @@ class RescueTracker:
     def reserve(self, rescue: Rescue, seconds: float = UNSENT_S) -> None:
         """Keep the account's other users from the keeper's own funds that a rescue takes."""
         is_own = rescue.token and rescue.sends and not rescue.order
-        if is_own and self._executor.mode is Mode.LIVE:
+        if is_own and self.tasks.executor_for(rescue).mode is Mode.LIVE:
             row = Reservation(rescue.id, rescue.token, rescue.units or rescue.amount + rescue.fee)
             now = self._clock.now()
             self._reserved = {key: one for key, one in self._reserved.items() if now < one[2]}

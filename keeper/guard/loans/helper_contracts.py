@@ -1,4 +1,4 @@
-"""Deploy the helper contracts that a live guard's funding sources need on one chain.
+"""Deploy the helper contracts that the guard's funding sources need on one chain.
 
 No rescue waits for a deployment. Until `ConditionalRepay` exists, the guard repays at the market
 itself. A deployment does not start beside an open rescue, and leaves the gas of the next one.
@@ -49,6 +49,8 @@ class HelperContracts:
         needs = [need for one in accounts for need in one.gas if need.chain == self._chain]
         self._reserve_wei = sum(need.crash_wei for need in needs)
         is_busy = any(rescue.phase is Phase.SENDING for rescue in rescues)
+        may_deploy_for = self._services.tracker.tasks.may_deploy_for
+        offers = {key: own for key, own in offers.items() if may_deploy_for(key)}
         missing = [] if self._services.for_fee else list(_missing(reading, offers))
         self._missing = [] if is_busy else missing
         if not missing:
@@ -58,7 +60,7 @@ class HelperContracts:
         self._balance_wei = reading.funds.native
 
     async def deploy(self) -> None:
-        """Deploy one missing helper if the guard is live, and record a failure."""
+        """Deploy one missing helper, and record a failure."""
         if not self._missing or not self._attempts.is_due():
             return
         helper, self._missing = self._missing[0], []

@@ -4,18 +4,19 @@ A rescue's `sends` are its transactions, of which the last moves the money, and 
 idempotency key of one of them or of a later delivery. A task is the executor's record of one key.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Chain
 from keeper.common.timing.clock import NEVER
 from keeper.common.units import ChainId, Wei
+from keeper.guard.permits import is_permitted, loan_key
 from keeper.guard.rescue import Rescue
 from keeper.guard.stored_time import StoredTime
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
-from keeper.transactions.request import SenderRole, TaskState, TransactionRequest
+from keeper.transactions.request import Mode, SenderRole, TaskState, TransactionRequest
 from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
 from keeper.venues.loans.balances import Balances
 
@@ -27,7 +28,7 @@ MINED = (TaskState.MINED, TaskState.FINAL)
 class RescueTasks:
     """The executor's tasks for rescues. `role` is the account that sends them.
 
-    `is_permitted` returns whether a rescue uses an order that the guard executes in shadow mode.
+    `permits` returns those with which the guard sends in shadow mode.
     """
 
     def __init__(
@@ -35,15 +36,21 @@ class RescueTasks:
         executor: Executor,
         balances: Balances,
         role: SenderRole,
-        is_permitted: Callable[[Rescue], bool],
+        permits: Callable[[], Container[bytes]],
     ) -> None:
         self._executor, self._balances, self._role = executor, balances, role
-        self._clock, self._is_permitted = balances.clock, is_permitted
+        self._clock, self._permits = balances.clock, permits
         self._began: dict[bytes, StoredTime] = {}
 
     def executor_for(self, rescue: Rescue) -> Executor:
         """Return the executor that gets a rescue's transactions."""
-        return self._executor.for_signed_orders() if self._is_permitted(rescue) else self._executor
+        if is_permitted(self._permits(), rescue):
+            return self._executor.for_signed_orders()
+        return self._executor
+
+    def may_deploy_for(self, account: bytes) -> bool:
+        """Return whether the guard may spend gas on the contracts that an account needs."""
+        return self._executor.mode is Mode.LIVE or loan_key(account) in self._permits()
 
     def request(
         self, rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None
@@ -58,7 +65,8 @@ class RescueTasks:
 
     async def deploy(self, helper: HelperContract, chain: Chain, reserve_wei: int) -> None:
         """Deploy a contract that rescues need, as `deploy_if_missing` does."""
-        await deploy_if_missing(helper, chain, self._executor, self._role, reserve_wei)
+        executor = self._executor.for_signed_orders()
+        await deploy_if_missing(helper, chain, executor, self._role, reserve_wei)
 
     def deadline(self, chain: ChainId) -> int:
         """Return the deadline of a new transaction, by the chain's own clock."""

@@ -108,6 +108,8 @@ class AccountOptions:
                 running.try_settings(account)
                 return read_status(running, account)
 
+            if not (stored or is_exchange):
+                running.try_permit(account)
             status = read_status(running, account)
             assert status.planned is not None
             if not earlier and isinstance(state := status.planned.state, Position):

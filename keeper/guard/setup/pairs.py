@@ -25,7 +25,7 @@ from keeper.guard.margin.groups import (
 from keeper.guard.margin.rule import MAX_COST, PRICE_TOLERANCE
 from keeper.guard.margin.state import MarginState, margin_account_of
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.permits import HeldOrders, held_orders
+from keeper.guard.permits import Permission, permissions
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
@@ -288,8 +288,8 @@ def _check_keeps_orders(guard: GuardContext, group: HedgeGroup) -> None:
     if guard.settings.node.mode != "shadow":
         return
     with guard.open_database() as store:
-        held = held_orders(store, Mode.SHADOW, to_checksum_address(guard.address))
-    if any(held.get(leg.account, HeldOrders()).permitted for leg in group.legs):
+        allowed = permissions(store, Mode.SHADOW, to_checksum_address(guard.address))
+    if any(allowed.get(leg.account, Permission()).permitted for leg in group.legs):
         raise ConfigError(
             "a leg has signed orders, and only live mode executes those of a hedged position",
             remedy="run `keeper mode live`, and repeat this",

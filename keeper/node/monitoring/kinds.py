@@ -60,7 +60,7 @@ _GUARD = {
     "unprotected": AlertKind(
         SOON, MAY_FAIL, "guard", "An account is unprotected.", "The account can be rescued",
         "The guard could not act now, for example in dry mode or without usable funds.",
-        "Follow the alert's step, such as `keeper mode live`.",
+        "Follow the alert's step, such as sending funds.",
         raise_after_s=15.0,
     ),
     "degraded": AlertKind(

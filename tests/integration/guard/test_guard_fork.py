@@ -193,7 +193,7 @@ async def test_the_keepers_own_funds_cross_a_cctp_with_circles_attesters(
     )
     assert "the guard works" in text
     assert "not signed yet" not in text
-    assert "keeper mode live" in text
+    assert "your keeper spends its own funds only" not in text
 
 
 @pytest.mark.long

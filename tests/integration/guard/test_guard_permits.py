@@ -1,4 +1,4 @@
-"""A signature lets a keeper in shadow mode execute that order, and nothing else."""
+"""In shadow mode, adding a loan permits all its sources, and a signature only that order."""
 
 from contextlib import asynccontextmanager, closing
 
@@ -8,10 +8,10 @@ import trio
 from keeper.common.abi import calldata
 from keeper.common.condition import State
 from keeper.common.storage.store import Store
-from keeper.guard.dashboard.alerts import AccountConditions
+from keeper.guard.dashboard.alerts import AccountConditions, remedy_of
 from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest
-from keeper.guard.permits import held_orders
+from keeper.guard.permits import permissions
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.setup.context import GuardContext
@@ -85,7 +85,8 @@ async def test_shadow_mode_executes_the_signed_order_and_spares_the_keepers_fund
             assert await usdc.call("balanceOf", it.owner) < USD
             await guard.inspect()
             (status,) = guard.statuses()
-            assert {source.order for source in status.planned.sources} == {rescue.order}
+            usable = [source for source in status.planned.sources if not source.unusable]
+            assert {source.order for source in usable} == {rescue.order}
             assert not status.decision.actions
         assert await usdc.call("balanceOf", it.keeper) == 20_000 * USD + rescue.earned
         assert await it.env.weth.call("balanceOf", it.keeper) == 5 * ETHER
@@ -110,7 +111,9 @@ async def test_a_keeper_that_may_not_use_its_orders_sends_nothing_and_is_not_rea
         conditions = AccountConditions().step(0, [status], "", live=False)
         (alert,) = (one for one in conditions if one.state is State.BAD)
         assert (alert.kind, alert.tolerated) == ("unprotected", False)
-        assert [step.command for step in alert.remedies] == ["keeper mode live"]
+        permit = f"keeper guard add {it.owner.lower()} --venue aave --yes"
+        advised = permit if mode is Mode.SHADOW else "keeper mode live"
+        assert [step.command for step in alert.remedies] == [advised]
 
         async with in_a_crash(it, guard, executor):
             assert {one.state for one in await until(guard.store, 1)} == {RescueState.RECORDED}
@@ -147,7 +150,7 @@ async def test_one_permit_covers_the_orders_that_an_earlier_release_stored(anvil
         account = account_of(it)
         earlier = it.order(Funds(Source.TOKEN, it.env.weth.raw), limits=ETHER_LIMITS)
         guard.store.save_signed(account, SignedProtectOrder(earlier))
-        held = held_orders(guard.store, Mode.SHADOW, it.keeper)[account.key]
+        held = permissions(guard.store, Mode.SHADOW, it.keeper)[account.key]
         assert digest(earlier) in held.permitted
         assert len(held.permitted) == 2  # not the order for the keeper's own wallet
 
@@ -162,6 +165,15 @@ async def test_a_funded_keeper_in_shadow_mode_is_not_ready(anvil_binary):
         assert status.protection.is_failing
 
 
+async def test_an_upgraded_home_is_not_ready_beside_the_funds_that_it_withholds(anvil_binary):
+    async with guard_with_all_funds(anvil_binary, Mode.SHADOW, has_permit=True) as (_, guard, _):
+        await guard.inspect()
+        (status,) = guard.statuses()
+        assert status.protection.is_failing
+        assert "only the rescues under signed orders" in status.reason
+        assert remedy_of(status, "", live=False).command.endswith("--venue aave --yes")
+
+
 async def test_signing_ends_protected_or_fails(anvil_binary, tmp_path, monkeypatch):
     async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
         owner, home = stage.harnesses[BASE].accounts[OWNER], tmp_path / "home"
@@ -172,13 +184,31 @@ async def test_signing_ends_protected_or_fails(anvil_binary, tmp_path, monkeypat
             assert f"error: the keeper is in {mode} mode" in await keeper(*add)
         assert not stored(home)
 
-        assert "still executes" not in await keeper("mode", "shadow")
+        assert "still sends" not in await keeper("mode", "shadow")
         report = await while_mining(stage, keeper, *add)
         assert ONLY_THE_KEEPER_IS_MISSING.search(report)
         assert "keeper mode live" not in report
-        assert "still executes signed orders" in await keeper("mode", "shadow")
+        assert "still sends rescues" in await keeper("mode", "shadow")
 
         with GuardContext(home).open_database() as store, store.database.durable() as connection:
             connection.execute("DELETE FROM guard_permit")  # as release 0.7.0 stored the orders
-        assert "keeper mode live" in await while_mining(stage, keeper, "guard", "explain", owner)
+        assert "--yes" in await while_mining(stage, keeper, "guard", "explain", owner)
         assert ONLY_THE_KEEPER_IS_MISSING.search(await while_mining(stage, keeper, *add))
+
+
+async def test_a_stored_loan_gets_the_guards_funds_only_with_consent(
+    anvil_binary, tmp_path, monkeypatch
+):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        owner, home = stage.harnesses[BASE].accounts[OWNER], tmp_path / "home"
+        await stage.aave.borrow(owner, stage.weth, 10 * ETHER, stage.usdc[BASE], 12_000 * USD)
+        await keeper("mode", "shadow")
+        add = ("guard", "add", owner, "--venue", "aave_v3@base")
+        step = "Let the guard use all funds"
+        assert step not in await keeper(*add)
+
+        with GuardContext(home).open_database() as store, store.database.durable() as connection:
+            connection.execute("DELETE FROM guard_permit")  # as release 0.8.0 stored the loan
+        assert step in await keeper(*add), "without a terminal, nobody can consent"
+        assert step not in await keeper(*add, "--yes")
+        assert step not in await keeper("guard", "explain", owner)

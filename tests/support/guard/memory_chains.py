@@ -310,6 +310,9 @@ class MemoryExecutor:
         self.planned_at: dict[bytes, float] = {}
         self._changed = trio.Event()
 
+    def for_signed_orders(self) -> MemoryExecutor:
+        return self
+
     def address(self, chain: ChainId, role: SenderRole) -> None:
         """Name no account, so that a chain without the helper stays without it."""
 

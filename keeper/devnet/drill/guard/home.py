@@ -4,14 +4,15 @@ Only listed settings and records are copied, so a setting of a later release sta
 listed. The copy has no key, endpoint, relay, notification, heartbeat, exchange or policy.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
-from keeper.guard.rescue import RescueState
+from keeper.guard.permits import without_permit
+from keeper.guard.rescue import GuardedAccount, RescueState
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.wiring import open_store
 from keeper.settings.config import Config
@@ -99,6 +100,14 @@ def copy_records(
                     and rescue.state in (RescueState.OPEN, RescueState.DONE)
                 )
     return list(dict.fromkeys(others))
+
+
+def lacks_permit(original: Config, loans: Sequence[GuardedAccount]) -> bool:
+    """Return whether a home has stored one of some loans, and withholds its own funds from it."""
+    if not (original.home / "guard.db").exists():
+        return False
+    with closing(open_store(original, read_only=True)) as store:
+        return bool(without_permit(store, loans) & {one.key for one in store.guarded_accounts()})
 
 
 class CopiedHome(GuardContext):

@@ -25,6 +25,7 @@ from keeper.devnet.drill.guard.home import (
     CopiedHome,
     copied_settings,
     copy_records,
+    lacks_permit,
     left_out,
 )
 from keeper.devnet.drill.guard.market import ForkMarket
@@ -145,10 +146,10 @@ async def _rehearse(
     warnings = [f"the rehearsal leaves out {part}" for part in omitted]
     if plan is None:
         warnings.append("only guarded loans and signed orders are used; --planned adds the others")
-    if settings.node.mode == "shadow":
-        warnings.append("your keeper uses only signed orders until you run `keeper mode live`")
-    elif settings.node.mode != "live":
-        warnings.append("your keeper sends nothing until you run `keeper mode live`")
+    if settings.node.mode in ("off", "dry"):
+        warnings.append("your keeper sends nothing until you run `keeper mode shadow`")
+    elif settings.node.mode == "shadow" and lacks_permit(settings, node.guard.accounts):
+        warnings.append("your keeper spends its own funds only after `keeper guard add --yes`")
     return _report(play, market, planned, warnings)
 
 
