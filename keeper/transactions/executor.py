@@ -58,7 +58,7 @@ class Executor:
         ledger: stores every step before it is taken.
         chains: the chains it may act on.
         mode: whether requests are only logged, simulated, or sent.
-        keys: the source of each sender's key; used in live mode, and by `for_signed_orders`.
+        keys: the source of each sender's key; used in live mode, and by `for_permitted_rescues`.
         schedules: the fee schedule of each sender.
         poll_s: the shortest polling interval of a sender with open tasks.
         clock: returns unix seconds, for the ledger's history.
@@ -105,9 +105,9 @@ class Executor:
 
         self._keys, self._workers_for = keys, workers_for
         self._workers = workers_for(self._capabilities.signers)
-        self._for_orders: Self | None = None
+        self._for_rescues: Self | None = None
         self._permitted: set[bytes] | None = None
-        self._has_orders = trio.Event()
+        self._has_permits = trio.Event()
 
     def limited_to(self, mode: Mode) -> Self:
         """Return this executor limited to a lower mode, with the same ledger and no keys."""
@@ -119,7 +119,7 @@ class Executor:
         lower._keys = {}
         return lower
 
-    def for_signed_orders(self, resumed: Iterable[bytes] = ()) -> Self:
+    def for_permitted_rescues(self, resumed: Iterable[bytes] = ()) -> Self:
         """Return the executor for the rescues that this keeper's guard is permitted to send.
 
         In shadow mode it sends from the settlement account, while this one still sends nothing. In
@@ -128,7 +128,7 @@ class Executor:
         """
         if self.mode is not Mode.SHADOW:
             return self
-        if self._for_orders is None:
+        if self._for_rescues is None:
             keys = {at: key for at, key in self._keys.items() if at[1] is SenderRole.SETTLEMENT}
             live = copy(self)
             live.mode, live._capabilities = Mode.LIVE, capabilities_for(Mode.LIVE, keys)
@@ -136,13 +136,13 @@ class Executor:
             live._permitted = set(resumed)
             for worker in live._workers.values():
                 worker.permitted = live._permitted
-            self._for_orders = live
-            self._has_orders.set()
-        return self._for_orders
+            self._for_rescues = live
+            self._has_permits.set()
+        return self._for_rescues
 
     def _sending(self) -> Mapping[Account, SenderWorker]:
-        """Return the senders of this executor, or of the one for signed orders."""
-        return (self._for_orders or self)._workers
+        """Return the senders of this executor, or of the one for permitted rescues."""
+        return (self._for_rescues or self)._workers
 
     def address(self, chain: ChainId, role: SenderRole) -> bytes | None:
         """Return the account of a sender, in live mode."""
@@ -194,7 +194,7 @@ class Executor:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._journal.run)
             if self.mode is Mode.SHADOW:
-                await self._has_orders.wait()
+                await self._has_permits.wait()
             for signer in self._signers():
                 nursery.start_soon(signer.run)
             for worker in self._sending().values():

@@ -9,7 +9,7 @@
 `capabilities_for` is the only function that interprets a mode, and the only one that creates a
 signer. A keeper has one account per `SenderRole` (a kind of work, such as liquidating), so that a
 stuck transaction delays only that role. In shadow mode, the guard's permitted rescues have a
-live executor of their own (`Executor.for_signed_orders`).
+live executor of their own (`Executor.for_permitted_rescues`).
 """
 
 from collections.abc import Callable, Mapping

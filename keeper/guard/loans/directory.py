@@ -100,7 +100,7 @@ class LendingVenues:
                 self._store.permits(), *(one.permitted for one in allowed.values())
             )
             if self._permits:  # a signer that fails is then reported before a rescue needs it
-                self._executor.for_signed_orders(task_keys(self._store, self._permits))
+                self._executor.for_permitted_rescues(task_keys(self._store, self._permits))
             for source in self._sources:
                 source.load(self._store)
             self._version = version

@@ -45,7 +45,7 @@ class RescueTasks:
     def executor_for(self, rescue: Rescue) -> Executor:
         """Return the executor that gets a rescue's transactions."""
         if is_permitted(self._permits(), rescue):
-            return self._executor.for_signed_orders()
+            return self._executor.for_permitted_rescues()
         return self._executor
 
     def may_deploy_for(self, account: bytes) -> bool:
@@ -65,7 +65,7 @@ class RescueTasks:
 
     async def deploy(self, helper: HelperContract, chain: Chain, reserve_wei: int) -> None:
         """Deploy a contract that rescues need, as `deploy_if_missing` does."""
-        executor = self._executor.for_signed_orders()
+        executor = self._executor.for_permitted_rescues()
         await deploy_if_missing(helper, chain, executor, self._role, reserve_wei)
 
     def deadline(self, chain: ChainId) -> int:

@@ -310,7 +310,7 @@ class MemoryExecutor:
         self.planned_at: dict[bytes, float] = {}
         self._changed = trio.Event()
 
-    def for_signed_orders(self) -> MemoryExecutor:
+    def for_permitted_rescues(self) -> MemoryExecutor:
         return self
 
     def address(self, chain: ChainId, role: SenderRole) -> None:
