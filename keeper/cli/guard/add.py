@@ -205,8 +205,8 @@ async def add(
     to send; the value `none` withdraws such a choice. The keeper stores all choices. Without new
     ones, the command signs and cancels only what today's loans and funds call for.
 
-    The guard rescues an added loan in shadow and live mode, also with its own funds. If it could
-    not use the signed orders, the command fails.
+    The guard rescues an added loan in shadow and live mode, also with its own funds. A command that
+    sets up orders fails if the guard could not pay for one rescue afterwards.
     """
 
     def is_given(name: str) -> bool:
@@ -283,7 +283,7 @@ async def add(
     sets_up = bool(copied or (plan and (plan.orders or (plan.kept and not plan.differences))))
     if sets_up:
         guard.validate_sends_orders(accounts)
-    own, failing = [], list[str]()
+    own, failing = [], report.Failures()
     if keeper_funds:
         keeper_facts = await read_facts(guard, accounts, guard.address, keeper_funds)
         own = plan_keeper_orders(keeper_facts, keeper_funds, slippage)
@@ -310,9 +310,10 @@ async def add(
         choices_file(guard, signer).unlink(missing_ok=True)
     report.print_reports(reports, as_json=as_json)
     if failing and sets_up:
+        steps = (f"{step.text} {step.command}".rstrip() for step in failing.values())
         raise ConfigError(
             f"the orders are stored, but the account is not protected: {'; '.join(failing)}",
-            remedy="remove that cause, and check with `keeper guard explain`",
+            remedy="\n".join(dict.fromkeys(steps)),
         )
 
 
@@ -332,14 +333,14 @@ def _permit_loans(
 
 async def _final_reports(
     guard: GuardContext, accounts: Sequence[GuardedAccount], earlier: Sequence[report.Rows]
-) -> tuple[list[report.Rows], list[str]]:
+) -> tuple[list[report.Rows], report.Failures]:
     try:
         return await report.explain_accounts(guard, accounts)
     except LocalError as error:  # repeating the command could replace the new orders
         text = f"warning: the orders are stored, but their state is not known: {error.what}"
         console(err=True).print(printable(text), markup=False)
         command = f"keeper guard explain {to_checksum_address(accounts[0].owner)}"
-        return [[rows[0], ("to do", f"Check the orders: {command}")] for rows in earlier], []
+        return [[rows[0], ("to do", f"Check the orders: {command}")] for rows in earlier], {}
 
 
 async def _offer(guard: GuardContext, plan: OrderPlan) -> report.Rows:

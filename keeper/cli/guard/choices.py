@@ -48,7 +48,8 @@ async def decided_plan(
     editor = PlanEditor(
         plan, edit.renewed(venues), is_whole, lambda one: with_draft(one, draft)[0], advice
     )
-    start, options = editor.unchanged, f"{plan.intent.owner.hex()} {edit}"
+    start = editor.unchanged if edit.is_about_sales else editor.suggested
+    options = f"{plan.intent.owner.hex()} {edit}"
     with suppress(OSError, ValueError, msgspec.DecodeError):
         earlier = msgspec.json.decode(path.read_bytes(), type=tuple[str, Choices])
         if draft and earlier[0] == options:

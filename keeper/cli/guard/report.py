@@ -44,9 +44,12 @@ from keeper.guard.setup.text import date_text
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported
 from keeper.node.monitoring.notifier import setup_steps
 from keeper.venues.loans.gas_reserve import gas_remedy
+from keeper.venues.loans.position import Position
 from keeper.venues.loans.trigger import VOLATILE_RULE, TriggerRule
 
 Rows = list[tuple[str, str]]
+Failures = dict[str, Remedy]
+"""Causes, each with the step that removes it."""
 _LABELS = {
     "begins at": "acts below",
     "restores": "target",
@@ -65,29 +68,38 @@ def print_reports(reports: Sequence[Rows], *, as_json: bool) -> None:
         print_rows("Under guard", [(_LABELS.get(name, name), text) for name, text in rows])
 
 
-def _waits_for_lower_fees(status: AccountStatus) -> bool:
-    """Return whether the guard has gas, but too little. A script would repeat a failed set-up."""
-    short = [need for need in status.gas if need.is_short]
-    return bool(short) and all(need.balance for need in short)
+def _cannot_rescue(status: AccountStatus) -> bool:
+    """Return whether the guard cannot act for an account, or cannot pay for a loan's rescue."""
+    protection, planned, decision = status.protection.basic, status.planned, status.decision
+    lacking = [need for need in status.gas if need.is_short]
+    if lacking and all(need.balance and need.is_in_spike for need in lacking):
+        return False  # the spike passes, and a script that repeated the command would sign anew
+    if not (planned and decision and isinstance(planned.state, Position)):
+        return protection.state is ProtectionState.UNPROTECTED and protection.is_failing
+    if protection.state in (ProtectionState.PROTECTED, ProtectionState.UNKNOWN):
+        return False
+    is_short = decision.available < decision.full_rescue and decision.sale_cover_ppm < PPM
+    is_short |= bool(lacking)
+    return protection.state is ProtectionState.UNPROTECTED or (
+        is_short and not planned.usage.pending
+    )
 
 
 async def explain_accounts(
     context: GuardContext, accounts: Sequence[GuardedAccount]
-) -> tuple[list[Rows], list[str]]:
-    """Return the accounts' reports, and why a running guard could not act for some of them."""
+) -> tuple[list[Rows], Failures]:
+    """Return the accounts' reports, and why a running guard could not rescue some of them."""
     settings = context.settings
     reported = ask_if_running(settings) if is_running(settings.home) else None
 
-    async def explain(guard: Guard) -> tuple[list[Rows], list[str]]:
+    async def explain(guard: Guard) -> tuple[list[Rows], Failures]:
         await review_once(context, guard, accounts)
         statuses = [as_reported(read_status(guard, account), reported) for account in accounts]
-        failing = [
-            f"at {status.venue_name}, {status.protection.reason}"
-            for status in statuses
-            if status.protection.state is ProtectionState.UNPROTECTED
-            and status.protection.is_failing
-            and not _waits_for_lower_fees(status)
-        ]
+        address, live = guard.venues.funding_address, guard.live
+        failing = {
+            f"at {one.venue_name}, {one.protection.reason}": remedy_of(one, address, live=live)
+            for one in filter(_cannot_rescue, statuses)
+        }
         return [explanation_in(context, guard, status) for status in statuses], failing
 
     return await context.inspect(explain)

@@ -103,10 +103,15 @@ class GasNeed:
         return self.balance < self.crash_wei
 
     @property
+    def is_in_spike(self) -> bool:
+        """Whether the current price has reached the chain's crash fee."""
+        return crash_fee(self.chain, self.price) == self.price
+
+    @property
     def text(self) -> str:
         """A clause that compares the balance with the cost."""
         fee = crash_fee(self.chain, self.price)
-        when = "the current fee" if fee == self.price else "a crash's fee"
+        when = "the current fee" if self.is_in_spike else "a crash's fee"
         return (
             f"the guard's account has {gas(self.balance, self.chain)} for gas on"
             f" {chain_name(self.chain)}, and a rescue needs {gas(self.crash_wei, self.chain)}"

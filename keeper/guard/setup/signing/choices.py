@@ -16,6 +16,7 @@ from keeper.common.units import USD
 from keeper.guard.setup.difference import OrderPlan, plan_orders
 from keeper.guard.setup.facts import LoanFacts
 from keeper.guard.setup.intent import ChosenSale, LoanIntent
+from keeper.guard.setup.limits import one_rescue
 from keeper.guard.setup.signing.form import (
     form_of,
     funds_id,
@@ -90,6 +91,19 @@ class PlanEditor:
         totals = {_dollars_text(self.first.intent.of(venue).terms.total) for venue in loans}
         days = {str(one.days) for one in terms}
         return Choices(None, _only(totals), _only(days), loans)
+
+    @property
+    def suggested(self) -> Choices:
+        """Those choices, and a sale for each new loan whose funds cannot pay for one rescue."""
+        choices, first = self.unchanged, self.first
+        decided = {loan.account.venue for loan in first.facts.loans if loan.signed}
+        for planner in first.planners if self._may_sell else ():
+            venue, position = planner.account.venue, planner.position
+            is_short = venue not in decided and first.covers[venue] < one_rescue(planner)
+            if is_short and position and position.collaterals and not first.intent.of(venue).sales:
+                sell = frozenset([position.collaterals[0].symbol])
+                choices.loans[venue] = structs.replace(choices.loans[venue], sell=sell)
+        return choices
 
     @property
     def _may_sell(self) -> bool:

@@ -82,6 +82,5 @@ async def validate_plan(guard: GuardContext, plan: OrderPlan) -> None:
         raise ConfigError(
             f"the address has no funds that an order can use{f' ({found})' if found else ''}",
             where="ADDRESS",
-            remedy=f"{payer}name a token that it will hold, as in --funds base:USDC, or allow a"
-            " sale of collateral with --sell",
+            remedy=f"{payer}add funds to it, or allow a sale of collateral with --sell",
         )

@@ -71,6 +71,14 @@ def test_an_owner_without_funds_continues_with_a_sale_or_any_offered_stop_price(
         assert Decimal(shown[1:].replace(",", "")) == Decimal(price.replace(",", ""))
 
 
+@pytest.mark.parametrize(("dollars", "sold"), [(0, {"WETH"}), (2_000, {"WETH"}), (6_000, set())])
+def test_short_funds_preselect_a_sale_until_the_owner_has_signed_without_one(dollars, sold):
+    owner = Owner(held("USDC", dollars))
+    assert PlanEditor(owner.plan()).suggested.loans["base"].sell == sold
+    owner.sign(funds=("USDC",))
+    assert not PlanEditor(owner.plan()).suggested.loans["base"].sell
+
+
 def test_only_the_changed_control_asks_for_a_signature():
     owner = Owner(NEAR)
     owner.sign(funds=("auto",), sell="weth", terms={"slippage": 7_000, "days": 30})
