@@ -159,7 +159,7 @@ class StandaloneNode(BaseNode):
         return (self.gas,)
 
     def conditions(self) -> Iterator[Condition]:
-        """Report each chain."""
+        """Report each chain, and a keeper without work, which may have lost its accounts."""
         self._started_at = CLOCK.now() if self._started_at is None else self._started_at
         stalls, step = self.executor.stalls(), Remedy("Check the endpoints:", "keeper doctor")
         for chain, health in self.chain_health.items():
@@ -172,6 +172,10 @@ class StandaloneNode(BaseNode):
             else:
                 yield unknown("endpoint", str(chain))
             yield unmined_condition(chain, stalls, read)
+        config, step = self.config, Remedy("Guard a loan:", "keeper guard add ADDRESS")
+        has_work = self.guard.owners or config.guard.serve_published or liquidator_chains(config)
+        cause = "it guards no account, serves no orders and liquidates at no venue"
+        yield check("idle", "", "" if has_work else cause, step)
         yield from super().conditions()
 
     def _last_error(self, chain: ChainId) -> str:

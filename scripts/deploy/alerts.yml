@@ -48,7 +48,7 @@
      },
      "annotations": {
       "summary": "A daily limit is used up.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Run the command in the alert, which has the limit that the account needs. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run the command in the alert, which raises the limit. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -96,7 +96,7 @@
      },
      "annotations": {
       "summary": "An account is unprotected.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Follow the alert's step, such as `keeper mode live`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Follow the alert's step, such as sending funds. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -121,6 +121,18 @@
      "annotations": {
       "summary": "A loan is not guarded.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Run the alert's command, which guards the loan or excludes it. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperIdle",
+     "expr": "keeper_trouble{kind=\"idle\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper has no work.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper guard add ADDRESS` or `keeper venue add VENUE`, or restore a backup. The keeper's dashboard shows the cause."
      }
     },
     {

@@ -76,6 +76,13 @@ _GUARD = {
         "Run the alert's command, which guards the loan or excludes it.",
         raise_after_s=12.0,
     ),
+    "idle": AlertKind(
+        SOON, FAILS, "idle", "Your keeper has no work.", "Your keeper has work",
+        "A standalone keeper guards no account, serves no orders and liquidates at no venue. If it"
+        " guarded accounts before, its `guard.db` was lost.",
+        "Run `keeper guard add ADDRESS` or `keeper venue add VENUE`, or restore a backup.",
+        raise_after_s=20.0,
+    ),
     "orders": AlertKind(
         SOON, NOTE, "orders", "A loan needs other orders.", "The orders suit the loan again",
         "A protected loan has ended or changed since its orders were signed.",

@@ -39,11 +39,11 @@ def init(home: Path, *more: str) -> dict[str, object]:
     return findings
 
 
-async def until(node: StandaloneNode, *, ready: bool) -> None:
-    """Wait until a keeper says that it is ready, or that it is not."""
+async def until(node: StandaloneNode, *codes: str) -> None:
+    """Wait until a keeper gives exactly some reasons for not being ready."""
     with fail_after(20):
         while True:
-            if node.health().ready is ready:
+            if {code for code, _ in node.health().reasons} == set(codes):
                 return
             await trio.sleep(0.05)
 
@@ -83,17 +83,17 @@ async def test_a_standalone_keeper_reports_its_chains(
         assert not node.health().ready
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
-            await until(node, ready=True)
+            await until(node, "idle")
             status = await get_json("127.0.0.1", port, "/status")
             assert status["phase"] == "alone"
             assert str(created["address"]).lower() == status["address"]
             assert set(status["chains"]) == {"31501", "31502"}
             ready = await get_json("127.0.0.1", port, "/readyz")
-            assert ready == {"ready": True, "reasons": [], "notes": []}
+            assert (ready["ready"], ready["notes"]) == (False, [])
             await headed(node)
             node.overview.poll(trio.current_time())
             page = await get_json("127.0.0.1", port, "/overview")
-            assert page["verdict"]["why"] == "It follows 2 chains."
+            assert page["verdict"]["title"] == "Your keeper has no work."
             assert [row["standing"] for row in page["network"]["chains"]] == ["read", "read"]
             findings = await trio.to_thread.run_sync(examined, home)
             assert not [one for one in findings if one.grade is Grade.FAILURE]
@@ -103,8 +103,8 @@ async def test_a_standalone_keeper_reports_its_chains(
             await other.stop()
             monkeypatch.setattr("keeper.chain.passive_health.UNANSWERED_S", 0.1)
             monkeypatch.setattr("keeper.chain.passive_health.IDLE_S", 0.1)
-            await until(node, ready=False)
-            assert "31502" in node.health().reasons[0][1]
+            await until(node, "chain", "idle")
+            assert "31502" in dict(node.health().reasons)["chain"]
             node.overview.poll(trio.current_time())
             assert node.overview.verdict(trio.current_time()).title == "A chain cannot be read."
             nursery.cancel_scope.cancel()

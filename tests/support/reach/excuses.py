@@ -51,6 +51,11 @@ _REFUSING_TOKEN = (
 )
 TESTED_ELSEWHERE = (
     Excuse(
+        "Every recorded checker gives its keeper work.",
+        "tests/integration/node/test_standalone.py::test_a_standalone_keeper_reports_its_chains",
+        ("alert idle",),
+    ),
+    Excuse(
         "They need Morpho's `PreLiquidation`, which no package has. The test has a stand-in.",
         "tests/integration/liquidator/test_venue_morpho.py"
         "::test_only_a_borrower_who_authorized_it_is_pre_liquidated",
