@@ -276,9 +276,11 @@ class GuardStore:
         Their allowances may remain, and a reorg can make them valid again.
         """
         query = "SELECT body, block FROM guard_ended WHERE owner = ? ORDER BY number"
-        return {
-            self._signed(body).order: block for body, block in self._store.read(query, (owner,))
-        }
+        ended = {}
+        for body, block in self._store.read(query, (owner,)):
+            with self._store.skipping_damage():
+                ended[self._signed(body).order] = block
+        return ended
 
     def all_ended(self, *, with_uncancelled: bool = False) -> list[EndedOrder]:
         """Return the ended orders of all kinds and owners, except those that are stored again."""
@@ -293,11 +295,13 @@ class GuardStore:
 
         ended = []
         for body, block in signed:
-            terms = (order := self._signed(body).order).terms
-            ended.append(EndedOrder(order, terms.owner, terms.chain, terms.until, block))
+            with self._store.skipping_damage():
+                terms = (order := self._signed(body).order).terms
+                ended.append(EndedOrder(order, terms.owner, terms.chain, terms.until, block))
         for body, chain, block in unwinds:
-            unwind = self._store.decode(SignedOrder, body)
-            ended.append(EndedOrder(unwind, unwind.order.owner, chain, unwind.order.until, block))
+            with self._store.skipping_damage():
+                one = self._store.decode(SignedOrder, body)
+                ended.append(EndedOrder(one, one.order.owner, chain, one.order.until, block))
         return [one for one in ended if with_uncancelled or one.block != UNCANCELLED]
 
     def save(self, rescues: Iterable[Rescue], delete: Iterable[bytes] = ()) -> None:
@@ -316,8 +320,12 @@ class GuardStore:
             )
 
     def rescues(self) -> list[Rescue]:
-        """Return all stored rescues, oldest first."""
-        return self._read(Rescue, "SELECT body FROM guard_rescue ORDER BY number")
+        """Return all stored rescues, oldest first, without finished ones that are damaged."""
+        rescues, store = [], self._store
+        for is_open, body in store.read("SELECT open, body FROM guard_rescue ORDER BY number"):
+            with store.decoding() if is_open else store.skipping_damage():
+                rescues.append(store.decode(Rescue, body))
+        return rescues
 
     def _signed(self, text: str) -> model.SignedProtectOrder[model.Order]:
         from keeper.guard.orders.typed_data import loads

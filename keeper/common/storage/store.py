@@ -24,10 +24,13 @@ from typing import Any, Literal
 from urllib.parse import quote
 
 import msgspec
+import structlog
 
 from keeper import __version__
 from keeper.common.errors import StoreBlockedError, StoreError, StoreVersionError
 from keeper.common.storage import disk_reserve
+
+log = structlog.get_logger(__name__)
 
 _SCHEMA_TABLE = (
     "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
@@ -129,6 +132,15 @@ class Store:
             raise StoreError(
                 f"a record is damaged: {error}", where=self.path, remedy="restore a backup"
             ) from error
+
+    @contextmanager
+    def skipping_damage(self) -> Iterator[None]:
+        """Log and skip a record that cannot be decoded, if it is only history or a cache."""
+        try:
+            with self.decoding():
+                yield
+        except StoreError as error:
+            log.warning("record_skipped", file=self.path, error=error.what)
 
     def decode[T](self, kind: type[T], body: bytes) -> T:
         """Return the MessagePack record of a row, or raise `StoreError`."""

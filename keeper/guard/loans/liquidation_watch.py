@@ -79,9 +79,10 @@ class LiquidationWatch:
         self._chain, self._database, self._clock = chain, database, clock
         database.table("guard_seen", 1, _TABLE, added=True)
         rows = database.read("SELECT key, body FROM guard_seen WHERE chain = ?", (chain.id,))
-        self._seen: dict[bytes, _SeenLoan] = {
-            key: database.decode(_SeenLoan, body) for key, body in rows
-        }
+        self._seen: dict[bytes, _SeenLoan] = {}
+        for key, body in rows:
+            with database.skipping_damage():
+                self._seen[key] = database.decode(_SeenLoan, body)
         self._searches: dict[Hashable, _Search] = {}
         """By its key, each loan's newest search. One from before an outage can go on beside it."""
         self._events: list[LiquidationEvent] = []

@@ -3,8 +3,11 @@
 from contextlib import closing
 from dataclasses import replace
 
+import pytest
+
+from keeper.common.errors import StoreError
 from keeper.common.storage.store import Store
-from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
 
@@ -24,3 +27,21 @@ def test_an_order_belongs_to_one_account_and_leaves_with_it():
         store.remove_account(FIRST)
         assert (store.order(FIRST), store.orders()) == (None, {})
         assert store.version() != version
+
+
+def test_damaged_history_is_skipped_and_a_damaged_open_rescue_is_not():
+    pending = Rescue(b"open", FIRST.key, RescueMethod.REPAY, 1, 0, "", 0, 0)
+    with closing(GuardStore(Store(":memory:"))) as store:
+
+        def damage(rows):
+            with store.database.durable() as connection:
+                connection.execute(rows.format("SET body = substr(body, 1, 20)"))
+
+        store.save([pending.changed(id=b"done", state=RescueState.DONE), pending])
+        store.end_unwind(1, SIGNED, block=7)
+        damage("UPDATE guard_rescue {} WHERE NOT open")
+        damage("UPDATE guard_ended_unwind {}")
+        assert (store.rescues(), store.all_ended()) == ([pending], [])
+        damage("UPDATE guard_rescue {}")
+        with pytest.raises(StoreError, match="a record is damaged"):
+            store.rescues()

@@ -167,8 +167,11 @@ class PublishedOrderService:
         self._started_at = CLOCK.now()
         self._served: set[PublishedOrder] | None = None
         for chain, body in store.database.read("SELECT chain, body FROM published_scan"):
-            self._scans[chain] = msgspec.json.decode(body, type=_Scan)
-            for signed in map(loads, self._scans[chain].orders):
+            found = []
+            with store.database.skipping_damage():  # the chain's logs are then read again
+                scan = msgspec.json.decode(body, type=_Scan)
+                found, self._scans[chain] = list(map(loads, scan.orders)), scan
+            for signed in found:
                 if isinstance(signed.order, ProtectionOrder):
                     self._consider(SignedProtectOrder(signed.order, signed.signature))
         for orders in store.signed_orders().values():  # they stay served until they are read
