@@ -254,7 +254,8 @@ class RescueTransfers:
         final = (self._final_blocks[crossing.destination].value or 0) >= state.stage_since_block
         if stage is Stage.ARRIVED:
             phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
-            return RescueProgress(rescue, phase, debited, "0x" + rescue.departure.hex())
+            detail = "0x" + rescue.departure.hex() if rescue.departure else ""
+            return RescueProgress(rescue, phase, debited, detail)
         if stage is Stage.RETURNED:
             cause = "no relayer filled it, and the bridge refunds it on its origin within hours"
             phase = Phase.FAILED if final else Phase.REVERTED

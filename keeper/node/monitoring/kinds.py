@@ -27,7 +27,7 @@ _GUARD = {
         " does not.",
     ),
     "funds": AlertKind(
-        ACT, MAY_FAIL, "guard", "A guard lacks funds.", "The guard has funds again",
+        ACT, MAY_FAIL, "guard", "A guard lacks funds.", "The account no longer waits for funds",
         "The account is in danger, and the funds for it are spent.",
         "Send the token that the alert names. `keeper wallet balances` prints the address.",
     ),
