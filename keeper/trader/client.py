@@ -93,6 +93,8 @@ class Client:
         state_dir: where intents and pending transactions are recorded.
         bridges: a TOML file with `[bridges.NAME]` sections, or these sections. The default is
             `bridges.toml` beside `network.json`, or else the public lanes of CCTP and Across.
+        unused_receiver: also pay an address that has no code and has sent no transaction. A
+            contract wallet of another chain looks the same, and the payment would be lost.
     """
 
     def __init__(
@@ -111,6 +113,7 @@ class Client:
         check_margin: bool = True,
         state_dir: str | Path | None = None,
         bridges: str | Path | BridgeSections | None = None,
+        unused_receiver: bool = False,
     ) -> None:
         spec, endpoints = load_network(network, rpc or {})
         secret = None if key is None else arguments.secret(key, password)
@@ -129,6 +132,7 @@ class Client:
             arguments.seconds(timeout),
             api=api or descriptor.listed_api(network_file(network)),
             state_dir=folder,
+            unused_receiver=unused_receiver,
         )
         self._warn: Callable[[str], object] = progress or warnings.warn
         if secret is not None:

@@ -1,8 +1,8 @@
 """Refuse a receiver at which a payment would be lost. Every command that pays out uses this check.
 
-A contract wallet, such as a Safe, exists only on the chains where it was deployed. An address with
-a key is the same account on all of them. A chain that cannot be read may have such a wallet, so the
-address then needs proof of a key: a sent transaction or a delegation (EIP-7702) on another chain.
+A contract wallet, such as a Safe, exists only on the chains where it was deployed, and elsewhere it
+looks like an unused address. So a receiver needs proof: code on the paying chain, or a key, which a
+sent transaction or a delegation (EIP-7702) on any chain shows.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -45,6 +45,8 @@ async def check_receiver(
     receiver: bytes,
     paying: Collection[ChainId],
     contracts: Collection[bytes] = (),
+    *,
+    may_be_unused: bool = False,
 ) -> None:
     """Return only if an address can use what it is paid.
 
@@ -53,9 +55,10 @@ async def check_receiver(
         receiver: the address.
         paying: the chains on which it is paid.
         contracts: tokens and other contracts that could not return a payment.
+        may_be_unused: the user vouches for an address that no chain knows.
 
     Raises:
-        ConfigError: the payment would be lost.
+        ConfigError: the payment would or could be lost.
         UnreachableError: only a chain that cannot be read could rule that out.
     """
     name = to_checksum_address(receiver)
@@ -78,13 +81,21 @@ async def check_receiver(
             " so a payment there would be lost",
             remedy="choose another receiver for that chain, or deploy the same wallet there first",
         )
-    unread = (set(paying) if present else {*chains, *paying}) - found.keys()
-    if unread and not any(account.has_key for account in found.values()):
+    if any(account.has_key for account in found.values()):
+        return
+    if unread := (set(paying) if present else {*chains, *paying}) - found.keys():
         raise UnreachableError(
             f"{_names(unread)} cannot be read, so {name} may be a contract wallet that does not"
             f" exist on {_names(absent)}",
             remedy="repeat this with a working endpoint, or choose a receiver that has sent a"
             " transaction on one of the other chains",
+        )
+    if not (present or may_be_unused):
+        raise ConfigError(
+            f"{name} has no code and has sent no transaction on {_names(found)}, so it may be a"
+            " contract wallet of another chain, and the payment would then be lost",
+            remedy=f"if it can receive on {_names(absent)}, as a new key or an exchange's deposit"
+            " address can, add --unused-receiver (in Python, `unused_receiver=True`)",
         )
 
 

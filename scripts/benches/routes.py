@@ -51,6 +51,7 @@ class _Case(NamedTuple):
     dollars: int
 
     def plan(self, client: Client, via: str, within: str = "30m") -> TraderIntent:
+        client.connection.unused_receiver = True
         return client.plan_delivery(
             self.dollars, chain=self.destination, source=self.origin, to="0x" + PAYEE.hex(),
             via=via, within=within,

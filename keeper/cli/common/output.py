@@ -22,6 +22,14 @@ from keeper.transactions.request import MIN_TIMESTAMP
 Home = Annotated[Path, typer.Option(help="The keeper's home.")]
 Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin account.")]
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+UnusedReceiver = Annotated[
+    bool,
+    typer.Option(
+        "--unused-receiver",
+        help="Also pay an address that has no code and has sent no transaction. A contract wallet"
+        " of another chain looks the same, and the payment would be lost.",
+    ),
+]
 MODE_HELP = (
     "off only follows the chains; shadow decides on live data, simulates liquidations on lending"
     " markets, and sends only the guard's rescues of loans and those under signed orders; dry"

@@ -14,7 +14,12 @@ _VENUE_CONTRACT_KEYS = "pool", "blue", "data", "oracle", "router", "quoter"
 
 
 async def check_payment(
-    settings: config.Config, to: bytes, paying: Collection[ChainId], tokens: Collection[bytes] = ()
+    settings: config.Config,
+    to: bytes,
+    paying: Collection[ChainId],
+    tokens: Collection[bytes] = (),
+    *,
+    may_be_unused: bool,
 ) -> None:
     """Return only if an address is none of `tokens`, and can use what it is paid on some chains.
 
@@ -26,7 +31,9 @@ async def check_payment(
     contracts = {*tokens, *contracts_of(specs), *_venue_contracts(settings)}
     session = session_of(settings)
     chains = session.chains(evm_chains(settings))
-    await session.step(partial(check_receiver, chains, to, paying, contracts))
+    await session.step(
+        partial(check_receiver, chains, to, paying, contracts, may_be_unused=may_be_unused)
+    )
 
 
 def _venue_contracts(settings: config.Config) -> set[bytes]:

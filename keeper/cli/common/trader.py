@@ -18,7 +18,7 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import pending_transactions_of, print_progress, read_secret
 from keeper.cli.common.options import DURATION, was_given, with_options
 from keeper.cli.common.options import Api as Api
-from keeper.cli.common.output import Home, Index
+from keeper.cli.common.output import Home, Index, UnusedReceiver
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.settings import config
@@ -102,6 +102,7 @@ def open_client(
     timeout: str = "1h",
     check: bool = True,
     bridges: Path | None = None,
+    unused_receiver: bool = False,
 ) -> Client:
     """Return the client for a command's options. Progress goes to stderr.
 
@@ -152,6 +153,7 @@ def open_client(
         check_margin=check,
         state_dir=state_dir,
         bridges=bridges or sections,
+        unused_receiver=unused_receiver,
     )
     client.connection.chain_names = chain_names()
     client.connection.pending = pending or client.connection.pending
@@ -161,14 +163,14 @@ def open_client(
 def with_client(**defaults: object) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Replace a command's first parameter, a `Client`, by the options that open one.
 
-    `defaults` adds any of `index`, `timeout`, `check`, `address` and `bridges`.
+    `defaults` adds any of `index`, `timeout`, `check`, `address`, `bridges` and `unused_receiver`.
     """
     shared = {"network": None, "key": None, "browser": "", "rpc": None, "api": None, "home": Path()}
     defaults = shared | defaults
     types = {
         "network": Network, "key": KeyFile, "browser": Browser, "rpc": Rpc, "home": Home,
         "index": Index, "timeout": Timeout, "check": Check, "api": Api, "address": Owner,
-        "bridges": Bridges,
+        "bridges": Bridges, "unused_receiver": UnusedReceiver,
     }  # fmt: skip
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
@@ -211,9 +213,11 @@ class NetworkOptions:
         address = "" if key else READER
         return open_client(self.file, self.home, self.rpc, key, address=address, **options)
 
-    def connect(self, key: Path | None = None) -> Connection:
+    def connect(self, key: Path | None = None, *, unused_receiver: bool = False) -> Connection:
         """Return that client's connection."""
-        return self.client(key).connection
+        connection = self.client(key).connection
+        connection.unused_receiver = unused_receiver
+        return connection
 
 
 with_network = with_options(where=NetworkOptions)

@@ -20,7 +20,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import call_view, print_progress, read_secret, send, session_of
-from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
+from keeper.cli.common.output import Home, JsonFlag, UnusedReceiver, print_json, print_rows
 from keeper.cli.common.receiver import check_payment
 from keeper.cli.network.bond_locks import find_locks
 from keeper.common.amounts import may_have_decimal_comma
@@ -365,6 +365,7 @@ async def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = Fa
 async def withdraw(
     admin_key: AdminKey,
     to: Annotated[str, typer.Option(help="Address to pay.")],
+    unused_receiver: UnusedReceiver = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
     unlock: Annotated[
@@ -381,7 +382,7 @@ async def withdraw(
     until, status = await bonds.existing()
     if status.can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper network bond leave")
-    await check_payment(bonds.settings, receiver, [bonds.spec.hub])
+    await check_payment(bonds.settings, receiver, [bonds.spec.hub], may_be_unused=unused_receiver)
     try:
         sent = await bonds.withdraw(read_secret(admin_key), receiver, tasks)
     except WouldRevert as error:
@@ -413,12 +414,13 @@ async def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = F
 @asynchronous
 async def claim(
     to: Annotated[str, typer.Option(help="Address to pay.")],
+    unused_receiver: UnusedReceiver = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Claim the rewards for reporting faults and for taking over other keepers' tasks."""
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
-    await check_payment(bonds.settings, receiver, [bonds.spec.hub])
+    await check_payment(bonds.settings, receiver, [bonds.spec.hub], may_be_unused=unused_receiver)
     await bonds.show(await bonds.send(bonds.keys.operator, "claim", receiver), as_json)
 
 

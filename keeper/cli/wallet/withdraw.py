@@ -13,7 +13,14 @@ from keeper.bridges.quotes import amount_text
 from keeper.cli.common.amounts import chain_of
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import evm_chains, send, session_of
-from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    UnusedReceiver,
+    console,
+    print_json,
+    print_table,
+)
 from keeper.cli.common.receiver import check_payment
 from keeper.cli.wallet.claims import (
     MARGIN,
@@ -65,6 +72,7 @@ async def withdraw(
         bool,
         typer.Option("--wait", help="Stay until the margin account is paid, part by part."),
     ] = False,
+    unused_receiver: UnusedReceiver = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -109,7 +117,7 @@ async def withdraw(
         collected = collected if is_everything else []
     paying = {one.holding.chain for one in planned} | {claim.chain for claim in collected}
     if recipient not in addresses.values():  # the keeper's own accounts have keys
-        await check_payment(settings, recipient, paying, tokens)
+        await check_payment(settings, recipient, paying, tokens, may_be_unused=unused_receiver)
     margins = [claim for claim in collected if claim.kind is ClaimKind.MARGIN]
     collected = [claim for claim in collected if claim not in margins]
     is_exact = amount.strip().lower() != "all"

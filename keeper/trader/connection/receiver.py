@@ -21,7 +21,13 @@ def check_payment(connection: Connection, to: bytes, *paying: ChainId) -> None:
     ids, contracts = [chain.id for chain in specs], contracts_of(specs)
     try:
         connection.run_on_all(
-            lambda clients: check_receiver(dict.fromkeys(ids) | {**clients}, to, paying, contracts)
+            lambda clients: check_receiver(
+                dict.fromkeys(ids) | {**clients},
+                to,
+                paying,
+                contracts,
+                may_be_unused=connection.unused_receiver,
+            )
         )
     except ConfigError as error:
         raise RefusedError(error.what, remedy=error.remedy) from error

@@ -114,6 +114,7 @@ class Connection(NetworkReader):
         pending: the transactions that `signer` has sent and that were not seen mined.
         state_dir: the folder that the owner's commands on this computer share.
         endpoint_setting: what gives a chain an endpoint, for the remedy of an error.
+        unused_receiver: it also pays an address without code that has sent no transaction.
     """
 
     wallet: Wallet | None
@@ -124,6 +125,7 @@ class Connection(NetworkReader):
     pending: PendingTransactions | None = None
     state_dir: Path | None = None
     endpoint_setting: str = "--rpc {chain}=URL"
+    unused_receiver: bool = False
     _session: BlockingSession | None = None
 
     @property

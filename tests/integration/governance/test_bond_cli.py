@@ -139,6 +139,8 @@ async def test_a_bond_is_posted_and_withdrawn(operator: Operator, capsys) -> Non
     left = await operator.invoke("leave", *key)
     assert (left["status"], left["competes"]) == ("leaving", False)
     payee = "0x" + keccak(b"payee")[:20].hex()
+    assert "sent no transaction" in await operator.refused("withdraw", *key, "--to", payee)
+    await anvil.rpc.call("anvil_setNonce", [payee, "0x1"])
     assert "is unbonding until 2" in await operator.refused("withdraw", *key, "--to", payee)
     assert "already unbonding" in await operator.refused("leave", *key)
     await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
@@ -185,7 +187,7 @@ async def test_an_outsiders_locks_do_not_keep_a_bond(operator, is_hidden):
     block = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
     key, payee = ("--admin-key", str(operator.admin)), "0x" + keccak(b"payee")[:20].hex()
     assert (await operator.invoke("leave", *key))["locked_wei"] == ETHER // 5
-    withdraw = ["withdraw", *key, "--to", payee]
+    withdraw = ["withdraw", *key, "--to", payee, "--unused-receiver"]
     assert "is unbonding until" in await operator.refused(*withdraw)
     await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
     await anvil.mine()

@@ -88,5 +88,5 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             await keeper.stop()
         profit, wallet = await market.usdc.call("balanceOf", address), market.harness.accounts[5]
         assert profit > 250 * USD
-        await user.types(withdraw.replace("0xYOUR_WALLET", wallet) + " --yes")
+        await user.types(withdraw.replace("0xYOUR_WALLET", wallet) + " --unused-receiver --yes")
         assert await market.usdc.call("balanceOf", wallet) == profit

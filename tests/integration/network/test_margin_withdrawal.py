@@ -75,7 +75,7 @@ def give(net, account, dollars):
 def withdraw(net, *options):
     arguments = ["wallet", "withdraw", "0x" + PAYEE.hex(), "--account", "margin", *options]
     home = "--home", str(net.folder / "home")
-    return CliRunner().invoke(app, [*arguments, *home, "--yes", "--json"])
+    return CliRunner().invoke(app, [*arguments, *home, "--unused-receiver", "--yes", "--json"])
 
 
 def pause_with(monkeypatch, pause):

@@ -107,7 +107,9 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         guard = (await run("wallet", "balances", "--json"))[0]["address"]
         await usdc[ARBITRUM].tx("mint", guard, 1_000 * USD)
         assert "on arbitrum (42161), as gas for withdrawing" in await run("wallet", "balances")
-        assert "lacks" in (await run("wallet", "withdraw", OUTSIDE, "--yes", "--json"))[0]["error"]
+        assert "sent no transaction" in await run("wallet", "withdraw", OUTSIDE, "--yes")
+        withdraw = ("wallet", "withdraw", OUTSIDE, "--unused-receiver")
+        assert "lacks" in (await run(*withdraw, "--yes", "--json"))[0]["error"]
         await give_gas(harnesses[1], guard)
         test = ("bridge", "test", "--from", "arbitrum", "--to", "8453", "--yes")
         assert "HTTP 403" in await run(*test)
@@ -125,7 +127,6 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         assert await usdc[ARBITRUM].call("balanceOf", guard) == 999 * USD, "it was sent once"
         assert await usdc[BASE].call("balanceOf", guard) == USD - 100
 
-        withdraw = ("wallet", "withdraw", OUTSIDE)
         assert "exactly one balance" in await run(*withdraw, "--token", "usdc", "--amount", "1")
         assert "is a token" in await run("wallet", "withdraw", usdc[BASE].address, "--yes")
         safe = "0x" + "5a" * 20

@@ -96,6 +96,7 @@ def net(folder, tmp_path, monkeypatch):
     clock = SimpleNamespace(sleep=pause, monotonic=time.monotonic)
     monkeypatch.setattr("keeper.trader.connection.session.time", clock)
     with reverting(client):
+        client.connection.request(HUB, "anvil_setNonce", PAYEE, "0x1")
         yield net
 
 
@@ -411,7 +412,10 @@ def test_an_unreachable_chain_does_not_stop_the_exit_on_another(net):
 def test_a_stored_withdrawal_does_not_pay_a_wallet_that_only_another_chain_has_got_since(net):
     safe = "0x" + "5a" * 20
     net.deposit_early(50_000)
-    plan = net.client.plan_withdrawal(20_000, chain=HUB, to=safe)
+    with pytest.raises(RefusedError, match="has sent no transaction"):
+        net.client.plan_withdrawal(20_000, chain=HUB, to=safe)
+    vouching = Client(net.folder, KEY, unused_receiver=True)
+    plan = vouching.plan_withdrawal(20_000, chain=HUB, to=safe)
     net.client.connection.request(VENUE, "anvil_setCode", safe, "0x00")
     ended = net.client.execute(plan)
     assert ended.state == "failed"

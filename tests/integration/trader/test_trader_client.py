@@ -40,6 +40,7 @@ def net(chains, tmp_path, monkeypatch):
         return CliRunner().invoke(app, ["trade", *line.split(), "--network", str(folder), *key])
 
     with reverting(client):
+        client.connection.request(HUB, "anvil_setNonce", PAYEE, "0x1")
         yield SimpleNamespace(client=client, keeper=keeper, folder=folder, urls=urls)
 
 

@@ -392,7 +392,7 @@ def test_a_flow_locks_no_leg_if_a_later_one_would_fail(client, folder, tmp_path,
         (tmp_path / "legs").write_text(json.dumps(legs))
         for line in (
             f"draft {tmp_path}/legs --out {tmp_path}/flow --within {within}",
-            f"open {tmp_path}/flow --key {folder}/key",
+            f"open {tmp_path}/flow --key {folder}/key --unused-receiver",
         ):
             CliRunner().invoke(app, f"trade flow {line} --network {folder}", catch_exceptions=False)
 

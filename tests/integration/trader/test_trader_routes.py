@@ -36,6 +36,7 @@ def chains(tmp_path_factory):
 @pytest.fixture
 def client(chains, tmp_path):
     with chains.scenario(tmp_path) as trader:
+        chains.link.request(ROLLUP, "anvil_setNonce", hex_of(PAYEE), "0x1")
         yield trader
 
 

@@ -210,7 +210,9 @@ async def _keepers_leave(net: WindDownNetwork) -> dict[str, float]:
     for keeper in net.cluster.keepers:
         wallet = f"0x{_wallet_of(keeper.index).hex()}"
         await net.run(net.from_page(4, 0, who=keeper.home))
-        await net.run(net.from_page(4, 1, who=keeper.home, WALLET=wallet) + " --yes", (1,))
+        await net.run(
+            net.from_page(4, 1, who=keeper.home, WALLET=wallet) + " --unused-receiver --yes", (1,)
+        )
     await net.settle(2)
     return {
         f"keeper {keeper.index}": await _left_usd(net, net.account_of(keeper))
@@ -234,10 +236,12 @@ async def _withdraw_bonds(net: WindDownNetwork) -> float:
     for keeper in net.cluster.keepers:
         wallet = f"0x{_wallet_of(keeper.index).hex()}"
         before = net.chains[HUB].balance(wallet)
-        await net.run(net.from_page(4, 2, who=keeper.home, WALLET=wallet))
+        await net.run(net.from_page(4, 2, who=keeper.home, WALLET=wallet) + " --unused-receiver")
         after = net.chains[HUB].balance(wallet)
         shares.append((after - before) / launch.BOND_WEI * (1 if keeper in net.members else 10))
-        await net.run(net.from_page(4, 3, who=keeper.home, WALLET=wallet) + " --yes")
+        await net.run(
+            net.from_page(4, 3, who=keeper.home, WALLET=wallet) + " --unused-receiver --yes"
+        )
     return min(shares)
 
 

@@ -26,15 +26,15 @@ def chain(account):
     return None if account is None else SimpleNamespace(endpoints=SimpleNamespace(call=call))
 
 
-async def pay_on_base(*accounts):
+async def pay_on_base(*accounts, may_be_unused=False):
     chains = dict(zip((BASE, ARBITRUM, ETHEREUM), map(chain, accounts), strict=True))
-    await check_receiver(chains, TO, [BASE])
+    await check_receiver(chains, TO, [BASE], may_be_unused=may_be_unused)
 
 
 @pytest.mark.parametrize(
     "accounts",
     [
-        (UNUSED, UNUSED, UNUSED),
+        (UNUSED, UNUSED, USED),
         (SAFE, UNUSED, DOWN),
         (USED, DOWN, None),
         (UNUSED, USED, DOWN),
@@ -48,7 +48,14 @@ async def test_an_ordinary_receiver_is_paid_also_while_a_chain_is_down(accounts)
 @pytest.mark.parametrize("third", [UNUSED, DOWN])
 async def test_a_contract_wallet_is_not_paid_where_it_does_not_exist(third):
     with pytest.raises(ConfigError, match=r"(?i)contract on arbitrum.* not exist on base"):
-        await pay_on_base(UNUSED, SAFE, third)
+        await pay_on_base(UNUSED, SAFE, third, may_be_unused=True)
+
+
+async def test_a_home_with_one_chain_pays_an_unused_address_only_with_the_option():
+    with pytest.raises(ConfigError, match="has sent no transaction") as refusal:
+        await check_receiver({BASE: chain(UNUSED)}, TO, [BASE])
+    assert "--unused-receiver" in refusal.value.remedy
+    await check_receiver({BASE: chain(UNUSED)}, TO, [BASE], may_be_unused=True)
 
 
 @pytest.mark.parametrize(
@@ -101,3 +108,5 @@ def test_every_command_with_a_receiver_checks_it():
     check = f"{check_receiver.__module__}.{check_receiver.__name__}"
     unchecked = {name for name in paying if check not in source.reached_by(commands[name])}
     assert unchecked == NO_PAYMENT_TO_AN_EVM_ADDRESS.keys()
+    for name in paying - unchecked:
+        assert "unused_receiver" in {one.name for one in commands[name].params}, name

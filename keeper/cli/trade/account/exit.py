@@ -13,7 +13,7 @@ from keeper.trader import Client
 from keeper.trader.vault.exit import NEEDS_ATTENTION
 
 
-@with_client(index=0, timeout="1h", address="")
+@with_client(index=0, timeout="1h", address="", unused_receiver=False)
 def exit_(
     client: Client,
     chain: Annotated[

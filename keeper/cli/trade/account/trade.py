@@ -229,7 +229,7 @@ def fill(
     print_value("Order", value, as_json=as_json)
 
 
-@with_client(index=0, timeout="1h", check=True)
+@with_client(index=0, timeout="1h", check=True, unused_receiver=False)
 def withdraw(
     client: Client,
     chain: VaultChain,

@@ -21,6 +21,7 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
+    UnusedReceiver,
     expiry_field,
     format_expiry,
     print_json,
@@ -129,10 +130,11 @@ def open_flow(
     file: File,
     key: Annotated[Path | None, typer.Option(help="Act for this payer: its key file.")] = None,
     force: Force = False,
+    unused_receiver: UnusedReceiver = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Show a flow and its id; with a key, place the payer's deposits, or lock if it has none."""
-    connection = where.connect(key)
+    connection = where.connect(key, unused_receiver=unused_receiver)
     flow = check.read_with_warnings(connection.spec, file)
     function = "pledge" if flow.terms.arm_by else "prepare"
     sent = [] if key is None else pledge_or_lock(connection, flow, function, force=force)
@@ -142,10 +144,15 @@ def open_flow(
 @app.command()
 @with_network
 def lock(
-    where: NetworkOptions, file: File, key: Key, force: Force = False, as_json: JsonFlag = False
+    where: NetworkOptions,
+    file: File,
+    key: Key,
+    force: Force = False,
+    unused_receiver: UnusedReceiver = False,
+    as_json: JsonFlag = False,
 ) -> None:
     """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
-    connection = where.connect(key)
+    connection = where.connect(key, unused_receiver=unused_receiver)
     flow = check.read_with_warnings(connection.spec, file)
     for index, leg in enumerate(flow.legs):
         if flow.terms.arm_by and stage_of(connection, flow, index) < STAGE_PLEDGED:

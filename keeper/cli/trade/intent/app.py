@@ -16,6 +16,7 @@ from keeper.cli.common.options import chain_option, was_given
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
+    UnusedReceiver,
     print_json,
     print_sent,
     print_table,
@@ -75,6 +76,7 @@ def open_order(
     order: Annotated[Path, typer.Argument(help="JSON object of the order.")],
     key: Key,
     dry: Annotated[bool, typer.Option(help="Only show what would be opened.")] = False,
+    unused_receiver: UnusedReceiver = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Open an order from a JSON file, and lock its input.
@@ -84,6 +86,7 @@ def open_order(
     """
     if where.file is not None:
         client = where.client(key, timeout="1h")
+        client.connection.unused_receiver = unused_receiver
         row = read_object(order)
         origin, parsed_order = read_order(client.connection.spec, row, str(order), chain_id)
         # `health_ppm` sets the deadline: before the receiving account may fall below that health.
@@ -98,7 +101,7 @@ def open_order(
         _warn_of_low_fee(client.connection.spec, origin, parsed_order, planner)
         outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
         return
-    connection, row = where.connect(key), read_object(order)
+    connection, row = where.connect(key, unused_receiver=unused_receiver), read_object(order)
     spec, user = connection.spec, connection.owner
     origin, parsed_order = read_order(spec, row, str(order), chain_id)
     check_order_payment(connection, parsed_order)
@@ -222,10 +225,11 @@ def collect(
     chain: Annotated[int, chain_option("The chain of the order's input.")],
     token: Annotated[str, typer.Option(help="Its symbol or address.")],
     key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
+    unused_receiver: UnusedReceiver = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Collect a payout that failed when an order closed. Without a key, show the amount."""
-    connection = where.connect(key)
+    connection = where.connect(key, unused_receiver=unused_receiver)
     try:
         spec = connection.spec.chain(ChainId(chain))
         owner, asset, settler = read_address(who), read_token(spec, token), settler_of(spec)

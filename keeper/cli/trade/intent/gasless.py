@@ -15,7 +15,7 @@ import typer
 
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import duration_option
-from keeper.cli.common.output import JsonFlag
+from keeper.cli.common.output import JsonFlag, UnusedReceiver
 from keeper.cli.common.trader import (
     Key,
     NetworkOptions,
@@ -52,13 +52,14 @@ def sign(
     open_within_s: Annotated[
         int, duration_option("Time in which it may be opened.", "--open-within", minimum=1)
     ] = 600,
+    unused_receiver: UnusedReceiver = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Sign an order that any account may open, so that its user pays no gas.
 
     The settler takes the input when the order is opened, so the user must have approved the token.
     """
-    connection, row = where.connect(), read_object(order)
+    connection, row = where.connect(unused_receiver=unused_receiver), read_object(order)
     spec, secret = connection.spec, read_secret(key)
     origin, parsed_order = read_order(spec, row, str(order), chain_id)
     check_order_payment(connection, parsed_order)

@@ -130,7 +130,7 @@ def _run(
         raise typer.Exit(1)
 
 
-@with_client(timeout="1h", bridges=None)
+@with_client(timeout="1h", bridges=None, unused_receiver=False)
 def deliver(
     client: Client,
     amount: Amount,
@@ -170,7 +170,7 @@ def deliver(
     confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, wait=wait)
 
 
-@with_client(index=0, timeout="1h", check=True, bridges=None)
+@with_client(index=0, timeout="1h", check=True, bridges=None, unused_receiver=False)
 def withdraw(
     client: Client,
     amount: Amount,
@@ -278,7 +278,7 @@ def protect(
         confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, notify=notify)
 
 
-@with_client(timeout="1h", check=True, bridges=None)
+@with_client(timeout="1h", check=True, bridges=None, unused_receiver=False)
 def resume(
     client: Client,
     name: Annotated[str, typer.Argument(help="The intent's id, or a prefix of it.")],

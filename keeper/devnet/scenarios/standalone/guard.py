@@ -255,7 +255,16 @@ async def _withdraw(
     guard = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     left = await held(guard)
     await command(
-        home, "wallet", "withdraw", WALLET, "--account", "guard", "--token", "USDC", "--yes"
+        home,
+        "wallet",
+        "withdraw",
+        WALLET,
+        "--account",
+        "guard",
+        "--token",
+        "USDC",
+        "--yes",
+        "--unused-receiver",
     )
     received = await held(WALLET)
     if not left or received != left or await held(guard):
