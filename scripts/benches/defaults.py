@@ -1,19 +1,23 @@
-"""Compare each documented set-up with its best options in a real crash.
+"""Compare each documented set-up with its best options in a real crash, and run seeded borrowers.
 
 The table goes to stderr. Each row has the level at which the defaults did worst against the best.
+`--set-up` and `--seeds` each select one of the two parts.
 """
 
-import tests.support.faults.virtual_time  # noqa: F401  # isort: skip
+import tests.support.faults.replayable  # noqa: F401  # isort: skip
 
 import argparse
 import os
 import sys
 from collections.abc import Sequence
 from fnmatch import fnmatch
+from functools import partial
 from typing import NamedTuple
 
 import trio
 
+from scripts.benches._resumable_lives import due_lives, parser_of, record
+from tests.support.faults.defaults import borrowers
 from tests.support.faults.defaults.set_ups import SET_UPS
 from tests.support.faults.defaults.user import LEVELS, Options, Result, SetUp, Step
 from tests.support.faults.runner import Runner, built
@@ -23,6 +27,14 @@ from tests.support.in_process import todays_program
 
 MAX_GAP = 0.0025
 """The share of the loan that the defaults may lose beyond the best options."""
+SEEDS = "0:100"
+GOALS = {
+    "liquidated_under_a_ready_keeper": borrowers.UNUSED_FUNDS,
+    "liquidated_beside_withheld_funds": borrowers.WITHHELD_FUNDS,
+    "short_set_ups": borrowers.SHORT_SET_UP,
+    "unproven_payments": borrowers.UNPROVEN_PAYMENT,
+    "hung_commands": borrowers.HUNG,
+}
 ROW = "{:<22} {:>8} {:>6} {:>10} {:>10} {:>10} {:>8}  {}\n"
 
 
@@ -49,11 +61,11 @@ class Comparison(NamedTuple):
 
 def parse() -> argparse.Namespace:
     """Return the options."""
-    parser = argparse.ArgumentParser(description="Compare each set-up with its best options.")
+    parser = parser_of("Check what the defaults cost their users.", has_workers=False)
+    parser.set_defaults(seeds="")
     add = parser.add_argument
     add("--set-up", action="append", help="a name or a pattern; repeatable")
     add("--level", action="append", type=int, help="the close at which the position is liquidated")
-    add("--verbose", action="store_true", help="show every command, request and log line")
     return parser.parse_args()
 
 
@@ -86,11 +98,9 @@ def print_row(worst: Comparison, is_useful: bool) -> None:
     sys.stderr.write(ROW.format(set_up.name, size, worst.level, *losses, gap, outcome))
 
 
-async def main(options: argparse.Namespace) -> None:
-    """Print the table and the figures."""
-    os.environ["COLUMNS"] = "300"
+async def check_set_ups(options: argparse.Namespace) -> None:
+    """Print the table and the figures of the documented set-ups."""
     patterns = options.set_up or ["*"]
-    list(below(todays_program(), "keeper"))  # imports the commands once for all runs
     chosen = [one for one in SET_UPS if any(fnmatch(one.name, each) for each in patterns)]
     assert chosen, f"the set-ups are {[one.name for one in SET_UPS]}"
     headings = "set-up", "loan", "level", "no keeper", "defaults", "best", "gap", "outcome"
@@ -114,6 +124,41 @@ async def main(options: argparse.Namespace) -> None:
     at_most("defaults_losing", losing, "set-ups", 0)
     at_most("defaults_refused", refused, "set-ups", 0)
     at_most("defaults_without_effect", useless, "set-ups", 0)
+
+
+async def check_borrowers(options: argparse.Namespace) -> None:
+    """Print the figures of the seeded borrowers."""
+    done, due = due_lives(options, borrowers.Verdict)
+    async with built(market := borrowers.DollarMarket()) as runner:
+        runner.verbose = options.verbose
+
+        async def live(seed: int) -> borrowers.Verdict:
+            return await borrowers.SeededBorrower(market, runner.world, seed).live()
+
+        for seed in due:
+            outcome, verdict = runner.run_beside_node(partial(live, seed))
+            done[seed] = verdict or borrowers.Verdict(seed, list(outcome.violations.values()))
+            done[seed].cpu_s = outcome.cpu_s
+            record("defaults", options, done[seed])
+    verdicts = done.values()
+    figure("defaults_borrowers", len(verdicts), "set-ups")
+    figure("defaults_liquidated", sum(one.is_liquidated for one in verdicts), "loans")
+    short = sum(one.is_short_and_ready for one in verdicts)
+    figure("defaults_short_of_own_funds_and_ready", short, "keepers")
+    for name, text in GOALS.items():
+        at_most(f"defaults_{name}", sum(text in one.violations for one in verdicts), "set-ups", 0)
+    at_most("defaults_failed", sum(bool(one.violations) for one in verdicts), "set-ups", 0)
+
+
+async def main(options: argparse.Namespace) -> None:
+    """Run the selected parts."""
+    os.environ["COLUMNS"] = "300"
+    list(below(todays_program(), "keeper"))  # imports the commands once for all runs
+    if options.set_up or not options.seeds:
+        await check_set_ups(options)
+    if options.seeds or not options.set_up:
+        options.seeds = options.seeds or SEEDS
+        await check_borrowers(options)
 
 
 if __name__ == "__main__":

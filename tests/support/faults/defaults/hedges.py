@@ -15,7 +15,7 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from tests.support.exchanges.binance import StandInBinance
 from tests.support.faults import clock
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
-from tests.support.faults.defaults.loans import ADD, GO_LIVE, INIT, UNWIND, Borrower
+from tests.support.faults.defaults.loans import ADD, GAS, INIT, UNWIND, Borrower
 from tests.support.faults.defaults.user import CALM_PRICE, CLOSES, RECOVERY, Holdings, SetUp
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.hedges import serve_exchange, serve_hyperliquid
@@ -190,7 +190,7 @@ _SHORT = f"{ADD} --venue hyperliquid"
 _KEY = "guard key hyperliquid --json"
 _LOAN_PAIR = (
     *(INIT, _SHORT, f"{ADD} --venue $VENUE", Hedger.send_reserve, _KEY),
-    *("guard pair $VENUE:ETH hyperliquid:ETH", *GO_LIVE),
+    *("guard pair $VENUE:ETH hyperliquid:ETH", GAS, "mode live"),
     *(f"{UNWIND} --venue $VENUE --hedge", "run"),
 )
 _EXCHANGE_PAIR = (
@@ -206,7 +206,11 @@ SET_UPS = (
     # docs/how-to/guard-derivatives.md
     SetUp("exchange-pair", ExchangeHedger, _EXCHANGE_PAIR),
     SetUp("exchange-pair-rally", RallyExchangeHedger, _EXCHANGE_PAIR),
-    SetUp("margin", ShortSeller, (_ARBITRUM, _SHORT, ShortSeller.send_savings, *GO_LIVE, "run")),
+    SetUp(
+        "margin",
+        ShortSeller,
+        (_ARBITRUM, _SHORT, ShortSeller.send_savings, GAS, "mode live", "run"),
+    ),
     # docs/how-to/sign-orders.md
     SetUp("margin-orders", ShortSeller, (_ARBITRUM, f"{_SHORT} --browser", "run")),
 )

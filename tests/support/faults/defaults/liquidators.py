@@ -2,7 +2,7 @@
 
 import trio
 
-from tests.support.faults.defaults.loans import GO_LIVE, PAID_INIT, Borrower, sends
+from tests.support.faults.defaults.loans import GAS, PAID_INIT, Borrower, sends
 from tests.support.faults.defaults.user import Holdings, SetUp
 from tests.support.faults.lives.market import MORPHO, WALLET
 
@@ -45,8 +45,8 @@ _TOKENS = sends(WALLET, "operator", Liquidator.size)
 
 SET_UPS = (
     # docs/tutorials/first-liquidation.md
-    SetUp("liquidator", Liquidator, (*_ADD, *GO_LIVE, "run")),
-    SetUp("liquidator-tokens", Liquidator, (*_ADD, _TOKENS, *GO_LIVE, "run")),
+    SetUp("liquidator", Liquidator, (*_ADD, GAS, "mode live", "run")),
+    SetUp("liquidator-tokens", Liquidator, (*_ADD, _TOKENS, GAS, "mode live", "run")),
     # docs/how-to/add-a-venue.md
-    SetUp("liquidator-morpho", MorphoLiquidator, (*_ADD_MARKET, *GO_LIVE, "run")),
+    SetUp("liquidator-morpho", MorphoLiquidator, (*_ADD_MARKET, GAS, "mode live", "run")),
 )

@@ -176,7 +176,7 @@ INIT = "init --standalone --rpc base=$BASE_RPC --rpc arbitrum=$ARBITRUM_RPC"
 PAID_INIT = "init --standalone --rpc base=$PAID_RPC"
 ADD, SIGN = "guard add $OWNER", "guard add $OWNER --browser"
 UNWIND = "guard order $OWNER --collateral WETH --debt USDC"
-GO_LIVE = HomeUser.send_gas, "mode live"
+GAS = HomeUser.send_gas
 
 SET_UPS = (
     # docs/tutorials/guard-a-position.md and docs/how-to/sign-orders.md
@@ -195,7 +195,7 @@ SET_UPS = (
         Borrower,
         (
             *(has(WALLET), INIT, f"{SIGN} --publish"),
-            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", HomeUser.send_gas),
+            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", GAS),
             *("mode live", "run", on("home"), HomeUser.read_accounts),
         ),
     ),
@@ -209,18 +209,16 @@ SET_UPS = (
         ),
     ),
     # docs/how-to/guard.md
-    SetUp("own-funds", Borrower, (INIT, ADD, sends(WALLET), *GO_LIVE, "run")),
-    SetUp("own-funds-bridge", Borrower, (INIT, ADD, sends(REMOTE), *GO_LIVE, "run")),
-    SetUp("own-funds-morpho", MorphoBorrower, (INIT, ADD, sends(WALLET), *GO_LIVE, "run")),
-    SetUp(
-        "own-funds-venue", Borrower, (INIT, f"{ADD} --venue $VENUE", sends(WALLET), *GO_LIVE, "run")
-    ),
+    SetUp("own-funds", Borrower, (INIT, ADD, sends(WALLET), GAS, "run")),
+    SetUp("own-funds-bridge", Borrower, (INIT, ADD, sends(REMOTE), GAS, "run")),
+    SetUp("own-funds-morpho", MorphoBorrower, (INIT, ADD, sends(WALLET), GAS, "run")),
+    SetUp("own-funds-venue", Borrower, (INIT, f"{ADD} --venue $VENUE", sends(WALLET), GAS, "run")),
     SetUp(
         "own-funds-collateral",
         Borrower,
-        (INIT, gets_weth("guard"), f"{ADD} --keeper-funds WETH", *GO_LIVE, "run"),
+        (INIT, gets_weth("guard"), f"{ADD} --keeper-funds WETH", GAS, "run"),
     ),
     # docs/how-to/sign-orders.md
-    SetUp("unwind", Borrower, (INIT, ADD, HomeUser.send_gas, f"{UNWIND} --browser", "run")),
-    SetUp("unwind-printed", Borrower, (INIT, ADD, HomeUser.send_gas, UNWIND, "run")),
+    SetUp("unwind", Borrower, (INIT, ADD, GAS, f"{UNWIND} --browser", "run")),
+    SetUp("unwind-printed", Borrower, (INIT, ADD, GAS, UNWIND, "run")),
 )

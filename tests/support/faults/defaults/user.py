@@ -72,6 +72,10 @@ class Refused(Exception):
     """A command has ended with an error message."""
 
 
+class Hung(Refused):
+    """A command has not ended within `COMMAND_S`."""
+
+
 def scaled(close: float) -> float:
     """Return the world's price for one of the day's."""
     return CALM_PRICE * close / CLOSES[0]
@@ -169,16 +173,18 @@ class User(ABC):
         return await invoke(self.world, words, output)
 
     async def _run(self, words: Sequence[str]) -> str:
-        """Run a command, and accept its pages. The user does not wait for it beyond `COMMAND_S`."""
+        """Run a command, and accept its pages."""
         output, failed = io.StringIO(), False
         page = self.world.network.at_port(self.page_port)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.wallet.visit_all, page, output)
-            with trio.move_on_after(COMMAND_S):
+            with trio.move_on_after(COMMAND_S) as patience:
                 failed = await self.invoke(words, output)
             nursery.cancel_scope.cancel()
         self.world.log(f"$ keeper {shlex.join(words)}\n{output.getvalue()}")
         self.printed += output.getvalue()
+        if patience.cancelled_caught:
+            raise Hung(f"`keeper {shlex.join(words)}` has not ended after {COMMAND_S} s")
         if failed:
             raise Refused(" ".join(output.getvalue().rpartition("error:")[2].split()))
         return output.getvalue()

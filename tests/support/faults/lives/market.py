@@ -9,9 +9,10 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from math import isqrt
+from typing import Any
 from unittest.mock import patch
 
-from keeper.devnet.contract_harness import MAX_UINT
+from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness
 from keeper.devnet.protocols.uniswap import NO_DEADLINE, deploy_uniswap
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
@@ -67,6 +68,7 @@ class BorrowersMarket(Story):
             harness, tokens[1], stage.weth, 10**9 * USD, CACHE,
             await morpho_oracle(harness, stage.feed), section_of("morpho_blue@base")["blue"],
         )  # fmt: skip
+        await self.deploy_more(harness, tokens[1])
         dex = await deploy_uniswap(harness, stage.weth.address, CACHE)
         await dex.add_pool(tokens, (POOL_ETHER * ETHER, POOL_ETHER * CALM_PRICE * USD))
         await harness.copy_to(dex.router02, section_of("aave_v3@base")["router"])
@@ -97,12 +99,20 @@ class BorrowersMarket(Story):
         )
         stage.localize(world.machine.home)
         self._weth, self._usdc = (token.raw for token in tokens)
-        self._params = (*map(raw, self._morpho.market[:4]), self._morpho.market[4])
+        self.use_morpho_market(self._morpho.market)
         self._places = {
             WALLET: (self.base, tokens[1].address),
             VAULT: (self.base, self.vault),
             REMOTE: (self.arbitrum, stage.usdc[ARBITRUM].address),
         }
+
+    async def deploy_more(self, harness: ContractHarness, usdc: Contract) -> None:
+        """Deploy what a subclass needs on Base, once Morpho exists."""
+
+    def use_morpho_market(self, market: tuple[Any, ...]) -> None:
+        """Choose the market in which the owner borrows at Morpho, and which its API lists."""
+        self._morpho = replace(self._morpho, market=market)
+        self._params = (*map(raw, market[:4]), market[4])
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """A life has its own events."""
