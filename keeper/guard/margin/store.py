@@ -134,9 +134,9 @@ class MarginStore:
 
     def cached_response(self, key: str) -> tuple[float, Any] | None:
         """Return a venue's cached answer with its unix time."""
-        rows = self._store.read("SELECT at, body FROM guard_answer WHERE key = ?", (key,))
-        with self._store.skipping_damage():
-            return (rows[0][0], msgspec.json.decode(rows[0][1])) if rows else None
+        for at, body in self._store.read("SELECT at, body FROM guard_answer WHERE key = ?", (key,)):
+            with self._store.skipping_damage():
+                return at, msgspec.json.decode(body)
         return None
 
     def recall(self, key: str, now_s: float) -> tuple[Any, float]:

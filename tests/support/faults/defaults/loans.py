@@ -1,6 +1,6 @@
 """The set-ups of a guard for a loan on Base."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import ClassVar
@@ -132,7 +132,9 @@ def has(place: str) -> Step:
     return add_funds
 
 
-def sends(place: str, account: str = "guard", dollars: int = FUNDS) -> Step:
+def sends(
+    place: str, account: str = "guard", dollars: int = FUNDS
+) -> Callable[[Borrower], Awaitable[None]]:
     """Return the step that funds one of the keeper's accounts on the chain of a place."""
 
     async def send_funds(user: Borrower) -> None:
