@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.head_age import HeadAge
@@ -154,6 +155,15 @@ async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
     async def sent_on(anvil):
         return await anvil.rpc.call("eth_getTransactionCount", [founder, "latest"])
 
+    async def submit_in_turn(chain, raw, submit=EvmChain.submit):
+        # Anvil never mines a transaction whose predecessor is mined while it enters the pool.
+        count = "eth_getTransactionCount"
+        while await chain.endpoints.call(count, [founder, "pending"]) != (  # noqa: ASYNC110  a poll
+            await chain.endpoints.call(count, [founder, "latest"])
+        ):
+            await trio.sleep(0.02)
+        return await submit(chain, raw)
+
     async def state(code):
         arguments = ["network", "verify", str(file), "--strict", "--json"]
         done = await invoke_in_thread(*arguments)
@@ -175,6 +185,7 @@ async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
     on_hub, undeployed = await sent_on(hub), await venue.rpc.call("evm_snapshot")
     with monkeypatch.context() as patch:
         patch.setattr(deployment, "deploy_chain", with_reorg)
+        patch.setattr(EvmChain, "submit", submit_in_turn)
         assert "so it is sent again" in await invoke(*deploy)
     assert await sent_on(hub) == on_hub, "a finished chain gets no further call"
     assert await state(1) == "complete", "no chain has a committee yet"

@@ -130,7 +130,7 @@ async def _withdraw(cluster: Cluster, keeper: KeeperProcess, finality_s: int) ->
     """Withdraw everything, and repeat the command while the request is not final."""
     name, command = (
         f"arena.withdrawal.finality_{finality_s}s",
-        ("withdraw", f"0x{OWNER.hex()}", "--yes"),
+        ("withdraw", f"0x{OWNER.hex()}", "--yes", "--unused-receiver"),
     )
     held = await read_holdings(cluster, keeper.home)
     if not finality_s:
