@@ -270,7 +270,10 @@ def has_withheld_funds(account: PlannedAccount) -> bool:
 
 def _is_limited(account: PlannedAccount, decision: AccountPlan) -> bool:
     """Return whether a loan's daily limit, or a bound of an order, keeps it from a full rescue."""
-    if not isinstance(account.state, Position) or decision.available >= decision.full_rescue:
+    pending = account.usage.pending  # it has used the limit, and the health does not show it yet
+    under_way = max(account.usage.incoming, pending.amount if pending else 0)
+    is_covered = decision.available + under_way >= decision.full_rescue
+    if is_covered or not isinstance(account.state, Position):
         return False
     is_bound = any(source.order and source.limitation for source, _ in decision.shares)
     return decision.shortage is Shortage.LIMIT or (is_bound and decision.sale_cover_ppm < PPM)
