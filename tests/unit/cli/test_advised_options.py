@@ -23,6 +23,7 @@ NOT_ADVISED = {
     r".*: keeper.chain.http.* --http$": "It is an option of geth.",
     r".*: keeper.*.web3signer.* --http-host-allowlist": "It is an option of web3signer.",
     r".*: (keeper.node.systemd.TEMPLATE|policies.authoring.scaffold)": "It is a generated file.",
+    r"venue new: keeper.venues.scaffold._README --(with-)?editable": "It is an installer's option.",
     r".*: keeper.guard.setup.advice.* --stop-loss": "The text is followed by `keeper guard add`.",
     r"(devnet up|policy days): policies.data.(market_names|parsing|series)": (
         "`without_advice` removes that clause."
