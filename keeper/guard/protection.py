@@ -270,8 +270,10 @@ def has_withheld_funds(account: PlannedAccount) -> bool:
 
 def _is_limited(account: PlannedAccount, decision: AccountPlan) -> bool:
     """Return whether a loan's daily limit, or a bound of an order, keeps it from a full rescue."""
-    pending = account.usage.pending  # it has used the limit, and the health does not show it yet
-    under_way = max(account.usage.incoming, pending.amount if pending else 0)
+    # A pending payment has used the limit, and the health does not show it yet. A sale uses none.
+    pending, under_way = account.usage.pending, account.usage.incoming
+    if pending and pending.method is not RescueMethod.UNWIND:
+        under_way = max(under_way, pending.amount)
     is_covered = decision.available + under_way >= decision.full_rescue
     if is_covered or not isinstance(account.state, Position):
         return False

@@ -5,7 +5,6 @@ import math
 import os
 import signal
 import sys
-from contextlib import suppress
 
 from scripts.searching.checkers import CHECKERS
 from scripts.searching.search import FAILED_SEEDS, PROGRESS, Search
@@ -24,10 +23,9 @@ def main() -> int:
         parser.error("the checkers need ../shared; see docs/development/outside-data.md")
 
     search = Search(ROOT, {name: CHECKERS[name] for name in options.names or CHECKERS})
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
-    with suppress(KeyboardInterrupt):
-        search.run(60 * options.minutes, os.process_cpu_count() or 1)
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: search.stop())
+    search.run(60 * options.minutes, os.process_cpu_count() or 1)
 
     runs = sum(search.finished.values())
     print(f"{runs} runs have finished. Commit {PROGRESS}, from which the next search continues.")

@@ -85,9 +85,10 @@ CHECKERS = {
     "standalone-gate": Checker(STANDALONE, _gate("standalone")),
     "standalone-storms": Checker(STANDALONE, _storms("standalone")),
     "borrower-lives": Checker(STANDALONE, lambda seed: f"lives {_batch(seed, LIVES)}"),
+    "borrower-defaults": Checker(STANDALONE, lambda seed: f"defaults {_batch(seed, LIVES)}"),
     "hedger-lives": Checker(STANDALONE, lambda seed: f"hedge_orders {_batch(seed, LIVES)}"),
     "floods": Checker(NETWORK, _flood),
     "seeded-tests": Checker((*RULES, "p2p"), _seeded_tests),
     "properties": Checker(RULES, lambda _: "campaign --part properties", is_fixed=True),
-    "defaults": Checker(STANDALONE, lambda _: "defaults", is_fixed=True),
+    "defaults": Checker(STANDALONE, lambda _: "defaults --set-up '*'", is_fixed=True),
 }

@@ -61,6 +61,7 @@ class Search:
         fixed = {name for name, checker in checkers.items() if checker.is_fixed}
         self._schedule = Schedule(self._progress, codes, fixed)
         self._runs = dict[str, _Run]()
+        self._is_stopping = False
         self.finished = dict.fromkeys(checkers, 0)
         self.failures = list[str]()
 
@@ -76,7 +77,7 @@ class Search:
         )
         deadline = time.monotonic() + seconds
         try:
-            while time.monotonic() < deadline:
+            while time.monotonic() < deadline and not self._is_stopping:
                 while len(self._runs) < workers and (name := self._schedule.next(self._runs)):
                     self._runs[name] = self._start(name)
                 if not self._runs:
@@ -88,6 +89,10 @@ class Search:
         finally:
             lines = [self._end(name, has_finished=False) for name in list(self._runs)]
             print(*lines, sep="\n")  # last, because the terminal may have been closed
+
+    def stop(self) -> None:
+        """End the search as its deadline would. A signal handler may call this at any time."""
+        self._is_stopping = True
 
     def _start(self, name: str) -> _Run:
         seed = self._progress[name].seed
