@@ -158,6 +158,7 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
     assert (after + 100 >= rules.target_health_ppm) is not venues_own
 
 
+@pytest.mark.slow
 def test_execution_by_a_later_rank_penalises_the_absent_winner(net: Net) -> None:
     keepers = make_liquidatable(net)
     award = auction(net, keepers)
@@ -173,6 +174,7 @@ def test_execution_by_a_later_rank_penalises_the_absent_winner(net: Net) -> None
     assert stakes[keepers[0]].amount == 100 * ETHER - award.fields[12]
 
 
+@pytest.mark.slow
 def test_the_task_of_a_recovered_account_is_voided_by_attestation(net: Net) -> None:
     keepers = make_liquidatable(net)
     award = auction(net, keepers)
@@ -188,6 +190,7 @@ def test_the_task_of_a_recovered_account_is_voided_by_attestation(net: Net) -> N
     assert net.competition.awards == ()
 
 
+@pytest.mark.slow
 def test_an_unrevealed_commitment_is_penalised_on_the_hub(net: Net) -> None:
     keepers = make_liquidatable(net)
     vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))

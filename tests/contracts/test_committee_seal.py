@@ -459,6 +459,7 @@ def test_member_addresses_are_those_of_the_operator_keys() -> None:
     assert address_of(ContractEnv.key("operator 0")) == members(4)[0]
 
 
+@pytest.mark.slow
 def test_gas_stays_within_its_goals() -> None:
     from tests.support.gas.committee_gas import gas_figures
 

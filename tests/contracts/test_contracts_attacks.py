@@ -68,6 +68,7 @@ def rotate(env: ContractEnv) -> None:
     env.mine(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["network", "epoch", "chain", "contract"])
 def test_an_award_for_another_chain_epoch_or_contract_is_refused(
     auction: ContractEnv, where: str
@@ -90,6 +91,7 @@ def test_an_award_for_another_chain_epoch_or_contract_is_refused(
     execute(auction, sealed, leaf, fields, sender="keeper 0")
 
 
+@pytest.mark.slow
 def test_replay_of_an_award_for_another_task(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction, max_size=2 * E8)
     execute(auction, sealed, leaf, fields, sender="keeper 0")
@@ -101,6 +103,7 @@ def test_replay_of_an_award_for_another_task(auction: ContractEnv) -> None:
     execute(auction, sealed, leaf, fresh, sender="keeper 0")
 
 
+@pytest.mark.slow
 def test_one_bond_behind_two_awards(auction: ContractEnv) -> None:
     lock(auction, task=keccak(b"1"), lock=3 * ETHER // 2)
     with auction.reverts("bonds: locks exceed the bond"):
@@ -163,6 +166,7 @@ def test_too_few_signatures(auction: ContractEnv) -> None:
     auction.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
 
 
+@pytest.mark.slow
 def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction, price=300 * USD)
     pot = auction.call("Perps", "pot").value
@@ -174,6 +178,7 @@ def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     assert auction.call("Perps", "realised", pot).value == 300 * USD
 
 
+@pytest.mark.slow
 def test_a_rank_cannot_execute_before_its_window(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     for actor in ("keeper 1", "keeper 2", "keeper 3"):
@@ -183,6 +188,7 @@ def test_a_rank_cannot_execute_before_its_window(auction: ContractEnv) -> None:
     execute(auction, sealed, leaf, fields, sender="keeper 1")
 
 
+@pytest.mark.slow
 def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(
     auction: ContractEnv,
 ) -> None:
@@ -196,6 +202,7 @@ def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(
     execute(auction, sealed, leaf, fresh, sender="keeper 0")
 
 
+@pytest.mark.slow
 def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: ContractEnv) -> None:
     # The account recovers in rank 0's window and is liquidatable again before rank 1's.
     fields, sealed, leaf = award(auction)
@@ -214,6 +221,7 @@ def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: Cont
     ]
 
 
+@pytest.mark.slow
 def test_a_reorg_of_the_target_chain(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     with auction.anchor():  # this branch is abandoned
@@ -226,6 +234,7 @@ def test_a_reorg_of_the_target_chain(auction: ContractEnv) -> None:
         execute(auction, sealed, leaf, fields, sender="keeper 0")
 
 
+@pytest.mark.slow
 def test_copied_calldata(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     calldata = (
@@ -249,6 +258,7 @@ def test_tokens_with_a_fee(env: ContractEnv) -> None:
     assert env.call("Vault", "balance_of", account_id(alice), env.at["DevToken"]).value == 100
 
 
+@pytest.mark.slow
 def test_bidding_high_and_not_showing(auction: ContractEnv) -> None:
     # a griefer or a shill that wins must execute at the price it drove up, or lose the lock
     fields, sealed, leaf = award(auction, price=440 * USD, lock=ETHER)
@@ -289,6 +299,7 @@ def test_a_sybil_below_the_floor(auction: ContractEnv) -> None:
         auction.call("Bonds", "join", auction.actor("a"), b"", sender="sybil", value=ETHER - 1)
 
 
+@pytest.mark.slow
 def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     fund(auction, "trader", 500)
@@ -329,6 +340,7 @@ def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
     auction.call("Vault", "transfer", new.seal, new.proof(moving), *move.values())
 
 
+@pytest.mark.slow
 def test_the_whole_network_is_down(auction: ContractEnv) -> None:
     # no certificate, no committee: an ordinary account liquidates after `public_after` seconds
     lose_keepers(auction)

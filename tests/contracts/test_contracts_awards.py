@@ -68,6 +68,7 @@ def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> N
     assert sum(realised(unhealthy, actor) for actor in accounts) == 0
 
 
+@pytest.mark.slow
 def test_the_split_loses_nothing_to_rounding(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=7)
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
@@ -112,6 +113,7 @@ def test_each_rank_can_execute_only_from_its_window_on(
     assert realised(unhealthy, who) == (450 if missed else 400) * USD
 
 
+@pytest.mark.slow
 def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: ContractEnv) -> None:
     lock = ETHER // 10 + 1
     fields, sealed, leaf = award(unhealthy, lock=lock)
@@ -130,6 +132,7 @@ def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: Contra
     assert unhealthy.balance(unhealthy.actor("payee")) - before == lock // 2
 
 
+@pytest.mark.slow
 def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     unhealthy.mine(1, 20)
@@ -138,6 +141,7 @@ def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: ContractEn
     assert unhealthy.events(receipt, "Awards", "NoShow") == []
 
 
+@pytest.mark.slow
 def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, max_size=2 * E8)
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
@@ -151,6 +155,7 @@ def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
         void_task(unhealthy, fields["task"])
 
 
+@pytest.mark.slow
 def test_a_keeper_cannot_choose_the_size(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=0)
     with unhealthy.reverts("awards: not the awarded size"):
@@ -160,6 +165,7 @@ def test_a_keeper_cannot_choose_the_size(unhealthy: ContractEnv) -> None:
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=10 * E8)
 
 
+@pytest.mark.slow
 def test_a_position_that_shrank_can_be_closed_whole(unhealthy: ContractEnv) -> None:
     close(unhealthy, "trader", 8 * E8)
     fields, sealed, leaf = award(unhealthy)
@@ -167,6 +173,7 @@ def test_a_position_that_shrank_can_be_closed_whole(unhealthy: ContractEnv) -> N
     assert unhealthy.events(receipt, "Awards", "Executed")[0]["size"] == 2 * E8
 
 
+@pytest.mark.slow
 def test_an_owner_that_closes_its_position_cannot_get_the_winner_fined(
     unhealthy: ContractEnv,
 ) -> None:
@@ -190,6 +197,7 @@ def test_a_position_closes_at_the_awards_price_whatever_the_feed_says(
     assert realised(unhealthy, "trader") - before == -(3_000 + 425) * USD
 
 
+@pytest.mark.slow
 def test_an_award_carries_its_votes_and_a_seal_is_not_sufficient(unhealthy: ContractEnv) -> None:
     fields = award_fields(unhealthy)
     leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*unhealthy.place("Awards"), **fields)
@@ -204,6 +212,7 @@ def test_an_award_carries_its_votes_and_a_seal_is_not_sufficient(unhealthy: Cont
     assert unhealthy.call("Awards", "state", fields["task"]).value == 1
 
 
+@pytest.mark.slow
 def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=451 * USD)  # the bonus is $450
     receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
@@ -227,6 +236,7 @@ def test_a_voided_task_cannot_be_executed_by_any_rank(unhealthy: ContractEnv) ->
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
+@pytest.mark.slow
 def test_void_needs_an_attestation_of_the_same_task(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     other = unhealthy.attest("Awards", "Healed(bytes32 task)", keccak(b"other task"))
@@ -264,6 +274,7 @@ def test_an_award_with_any_field_changed_is_refused(
         execute(unhealthy, sealed, leaf, {**fields, **change}, sender="keeper 0")
 
 
+@pytest.mark.slow
 def test_the_ranks_cannot_be_changed(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     thief = (unhealthy.actor("thief"), *fields["ranks"][1:])
@@ -277,6 +288,7 @@ def test_the_ranks_cannot_be_changed(unhealthy: ContractEnv) -> None:
             execute(unhealthy, sealed, leaf, {**fields, "ranks": ranks}, sender="thief")
 
 
+@pytest.mark.slow
 def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, last=unhealthy.now + 20)
     unhealthy.mine(20)
@@ -288,6 +300,7 @@ def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
             execute(unhealthy, sealed, leaf, fields, sender=actor)
 
 
+@pytest.mark.slow
 def test_only_the_awards_contract_and_the_venue_that_are_bound_work_together(
     unhealthy: ContractEnv,
 ) -> None:
@@ -306,6 +319,7 @@ def test_only_the_awards_contract_and_the_venue_that_are_bound_work_together(
         unhealthy.at["Awards"] = near
 
 
+@pytest.mark.slow
 def test_the_permission_to_liquidate_ends_with_the_call(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     assert unhealthy.call("Awards", "permitted", fields["task"]).value is False
@@ -314,6 +328,7 @@ def test_the_permission_to_liquidate_ends_with_the_call(unhealthy: ContractEnv) 
     assert unhealthy.call("Awards", "permitted", fields["task"]).value is False
 
 
+@pytest.mark.slow
 def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     for receiver in (fields["account"], bytes(32)):

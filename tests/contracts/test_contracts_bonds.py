@@ -141,6 +141,7 @@ def test_conflicting_votes_slash_the_bond(
         bonds.call("Bonds", "post", bonds.actor("keeper 0"), value=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("a", "b", "reason"),
     [

@@ -89,6 +89,7 @@ def test_releases_stop_and_an_exit_does_not(gated: ContractEnv) -> None:
     gated.call("Vault", "exit", 0, token, payee, sender="idle")
 
 
+@pytest.mark.slow
 def test_a_pause_stops_an_increase_but_no_liquidation(gated: ContractEnv) -> None:
     set_price(gated, "ETH", 1_700)
     admin = gated.actor("admin 0")
@@ -103,6 +104,7 @@ def test_a_pause_stops_an_increase_but_no_liquidation(gated: ContractEnv) -> Non
     assert position[0] == 0
 
 
+@pytest.mark.slow
 def test_the_deployer_can_bind_the_breaker_only_once(gated: ContractEnv) -> None:
     for name in ("Vault", "Perps"):
         for sender in ("deployer", "thief"):

@@ -276,6 +276,7 @@ def sale(scene: Scene, owner: str, amount: int = 0) -> tuple[Any, ...]:
     return scene.collateral.address, router, router, 0 if amount else 4 + 4 * 32, data
 
 
+@pytest.mark.slow
 def test_swaps_sell_the_whole_balance_or_return_the_rest(scene: Scene) -> None:
     assert close_with_swaps(scene, [sale(scene, scene.me)]) == 25 * USD
     assert close_with_swaps(scene, [sale(scene, scene.me, 520 * USD)]) == 20 * USD
@@ -285,6 +286,7 @@ def test_swaps_sell_the_whole_balance_or_return_the_rest(scene: Scene) -> None:
     assert not any([*scene.left(), scene.collateral.balanceOf(box), scene.debt.balanceOf(box)])
 
 
+@pytest.mark.slow
 def test_the_profit_check_decides_whatever_the_swaps_do(scene: Scene) -> None:
     token, other = scene.collateral, boa.env.generate_address("other")
     diverts = (token.address, other, token.address, 0, token.transfer.prepare_calldata(other, USD))

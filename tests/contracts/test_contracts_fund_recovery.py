@@ -88,6 +88,7 @@ def test_a_payer_cannot_cancel_a_queued_transfer(env: ContractEnv) -> None:
         env.call("Vault", "take_back", 0, leaf, sender="alice")
 
 
+@pytest.mark.slow
 def test_positions_of_a_retired_feed_are_wound_down_by_anyone(env: ContractEnv) -> None:
     fund(env, "alice", 5_000 * USD)
     give_credit(env, "alice", 1_000 * USD, expiry=env.now + 125)

@@ -61,6 +61,7 @@ def test_a_release_pays_what_was_requested_once(env: ContractEnv) -> None:
         release(env, fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["amount", "to", "nonce", "token", "account"])
 def test_a_release_that_was_not_requested_is_refused_even_if_sealed(
     env: ContractEnv, change: str
@@ -282,6 +283,7 @@ def test_an_unused_exit_expires_and_must_be_restarted(env: ContractEnv) -> None:
     exit_(env, "alice")
 
 
+@pytest.mark.slow
 def test_an_account_that_is_active_at_a_local_venue_cannot_exit(env: ContractEnv) -> None:
     fund(env, "alice", 5_000 * USD)
     give_credit(env, "alice", 1_000 * USD, expiry=env.now + 125)
@@ -303,6 +305,7 @@ def test_an_unexpired_credit_alone_blocks_an_exit(env: ContractEnv) -> None:
         exit_(env, "alice")
 
 
+@pytest.mark.slow
 def test_a_fee_on_transfer_token_is_refused_with_a_clear_error(env: ContractEnv) -> None:
     env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 0)
     for fee, reason in ((1, "vault: token takes a fee"), (0, None)):

@@ -95,6 +95,7 @@ def test_without_limits_everything_passes_in_one_call(guarded: ContractEnv) -> N
     exit_vault(guarded, "trader")
 
 
+@pytest.mark.slow
 def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: ContractEnv) -> None:
     limit_lane(guarded)
     withdraw(guarded, CAPACITY)
@@ -115,6 +116,7 @@ def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: Contract
         withdraw(guarded, CAPACITY + 1)
 
 
+@pytest.mark.slow
 def test_only_a_vault_that_is_a_guard_is_rate_limited(guarded: ContractEnv) -> None:
     limit_lane(guarded, 11 * USD)
     limit_outflow(guarded)
@@ -134,6 +136,7 @@ def test_another_tokens_limits_do_not_matter(guarded: ContractEnv) -> None:
     withdraw(guarded, 90_000 * USD)
 
 
+@pytest.mark.slow
 def test_the_net_outflow_limit_rejects_a_release_that_leaves_too_little(
     guarded: ContractEnv,
 ) -> None:
@@ -157,6 +160,7 @@ def test_a_window_that_starts_below_the_threshold_has_no_limit(guarded: Contract
     withdraw(guarded, 90_000 * USD)
 
 
+@pytest.mark.slow
 def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(
     guarded: ContractEnv,
 ) -> None:
@@ -174,6 +178,7 @@ def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(
     release(guarded, fields)
 
 
+@pytest.mark.slow
 def test_neither_a_deposit_nor_an_exit_is_refused_and_both_are_counted(
     guarded: ContractEnv,
 ) -> None:
@@ -205,6 +210,7 @@ def test_a_deposit_that_overflows_the_counter_is_still_credited(guarded: Contrac
     assert balance(guarded, "trader") == 2**200 + 100_000 * USD
 
 
+@pytest.mark.slow
 def test_a_big_release_is_limited_when_it_is_finished(guarded: ContractEnv) -> None:
     fund(guarded, "trader", 400_000 * USD)
     limit_lane(guarded, 2 * BIG)
@@ -225,6 +231,7 @@ def test_a_big_release_is_limited_when_it_is_finished(guarded: ContractEnv) -> N
     assert recorded_balance(guarded) == 560_000 * USD - BIG - amount
 
 
+@pytest.mark.slow
 def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: ContractEnv) -> None:
     fund(guarded, "trader", 400_000 * USD)
     limit_lane(guarded, BIG)
@@ -357,6 +364,7 @@ def test_each_successor_takes_deposits_only_after_the_first_move(guarded: Contra
         assert recorded_balance(guarded) == 100_001 * USD
 
 
+@pytest.mark.slow
 def test_a_quorum_can_correct_a_count_that_blocks_releases(guarded: ContractEnv) -> None:
     govern(guarded, "set_outflow", scope(guarded), WINDOW, RETAINED, BEGIN, 0)
     with guarded.reverts("breaker: too much outflow"):

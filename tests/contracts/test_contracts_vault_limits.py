@@ -27,6 +27,7 @@ def paid_immediately(env: ContractEnv, amount: int, who: str = "alice") -> bool:
     return token_balance(env, env.actor("payee")) > before
 
 
+@pytest.mark.slow
 def test_small_releases_add_up_toward_the_hourly_limit(env: ContractEnv) -> None:
     fund(env, "alice", 10 * BIG)
     assert [paid_immediately(env, BIG // 4) for _ in range(5)] == [True] * 4 + [False]
@@ -37,6 +38,7 @@ def test_small_releases_add_up_toward_the_hourly_limit(env: ContractEnv) -> None
     assert paid_immediately(env, BIG)
 
 
+@pytest.mark.slow
 def test_small_transfers_add_up_toward_the_hourly_limit(env: ContractEnv) -> None:
     fund(env, "alice", 10 * BIG)
     for nonce in range(1, 6):

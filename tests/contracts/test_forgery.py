@@ -52,6 +52,7 @@ def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
     assert net.balance(friend) == 0, "the implicated account can withdraw again"
 
 
+@pytest.mark.slow
 def test_a_forged_transfer_cannot_hide_behind_the_zero_account(net: Net) -> None:
     rich = account_id(net.env.actor("rich"))
     with net.env.reverts("vault: no receiver"):
@@ -102,6 +103,7 @@ def test_releases_are_paused_for_an_account_with_a_forged_credit(net: Net) -> No
     assert rich in [d.fields[0] for d in net.snapshot.decisions if d.kind == "Release"]
 
 
+@pytest.mark.slow
 def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     """The control: an agreed decision revokes nothing, even if a third party submits it late."""
     token, to = net.env.at["DevToken"], net.env.actor("rich")

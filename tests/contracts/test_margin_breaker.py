@@ -95,6 +95,7 @@ def test_the_stricter_of_the_scoped_and_the_global_level_applies(breaker: Contra
     assert level(breaker, RestrictedAction.OPEN, GLOBAL_SCOPE) == BreakerLevel.STOP
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
@@ -199,6 +200,7 @@ def test_all_pauses_of_a_week_share_six_hours(breaker: ContractEnv) -> None:
     assert breaker.call("Breaker", "pause", LANE, sender="heir").logs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -275,6 +277,7 @@ def test_lanes_are_separate_and_closed_until_set(breaker: ContractEnv) -> None:
         breaker.call("Breaker", "consume", LANE, True, 1, sender="guard")
 
 
+@pytest.mark.slow
 def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_window(
     breaker: ContractEnv,
 ) -> None:

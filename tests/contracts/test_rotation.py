@@ -149,6 +149,7 @@ def network(deployed: list[ContractEnv]) -> Iterator[RotationNet]:
         yield network_of(deployed)
 
 
+@pytest.mark.slow
 def test_a_member_without_a_bond_is_replaced(network):
     first, *others = network.members
     network.bonds([log for keeper in (*others, NEWCOMER) for log in bond(keeper, 10**21)])
@@ -164,6 +165,7 @@ def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
     assert network.rotation.selected == ()
 
 
+@pytest.mark.slow
 def test_a_stolen_key_is_revoked_after_two_rotations(network: RotationNet) -> None:
     """Two timelocks are shorter than the grace period, so the chains still accept that key."""
     for epoch, env in product((EPOCH, EPOCH + 1), network.envs):

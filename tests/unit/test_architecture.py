@@ -108,6 +108,7 @@ def test_only_the_settings_compare_a_contract_version_with_a_number() -> None:
     assert comparing == {"keeper.settings.network"}
 
 
+@pytest.mark.slow
 def test_only_readers_of_stored_data_compare_a_rule_set_with_a_number() -> None:
     bare = r"rule_set [<>=!]=? \d"
     comparing = {module for module, text in _sources().items() if re.search(bare, text)}
@@ -153,11 +154,13 @@ def test_plumbing_has_one_helper_each() -> None:
     assert modules_with(r"cp1252|UnicodeDammit") == {"policies.data.table_reader"}
 
 
+@pytest.mark.slow
 def test_no_message_names_flowkeeper_as_a_package_of_pypi() -> None:
     by_name = re.compile(r"flowkeeper\[|install \W?flowkeeper\b")
     assert not {module for module, text in _sources().items() if by_name.search(text)}
 
 
+@pytest.mark.slow
 def test_only_the_settings_write_keeper_toml() -> None:
     writers = {module for module, text in _sources().items() if "write_settings(" in text}
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}
@@ -195,6 +198,7 @@ def test_readiness_and_alerts_are_derived_only_from_conditions() -> None:
     }
 
 
+@pytest.mark.slow
 def test_the_guards_loop_has_no_case_for_a_hedge_a_source_or_a_kind_of_rescue() -> None:
     sources = _sources()
     cases = r"RescueMethod\.|keeper\.guard\.(margin|hedges|orders|unwind)\b|\b(draft|rescue)\.order"
@@ -204,6 +208,7 @@ def test_the_guards_loop_has_no_case_for_a_hedge_a_source_or_a_kind_of_rescue() 
     assert {name.rpartition(".")[0] for name in sourced} == {"keeper.guard.sources"}
 
 
+@pytest.mark.slow
 def test_only_the_daily_budget_subtracts_from_a_daily_limit() -> None:
     formula = r"limit - [\w.]*spent|daily_limit -"
     guard = {name: text for name, text in _sources().items() if "guard" in name.split(".")}

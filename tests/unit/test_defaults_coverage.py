@@ -19,6 +19,7 @@ from tests.support.shared_data import ROOT, shared_path
 FIRST_MINUTE_MS = 1_738_547_040_000
 
 
+@pytest.mark.slow
 def test_every_command_has_one_set_up_or_excuse():
     tree = below(typer.main.get_command(app), "keeper")
     commands = {

@@ -1,7 +1,7 @@
 """`keeper wallet`: show balances, withdraw funds and export keys.
 
-A keeper has three accounts (operator, guard and housekeeping), so that a stuck transaction delays
-only one of them.
+A keeper has three accounts. It sends from two of them (operator and guard), so that a stuck
+transaction delays only one. The third (housekeeping) can hold funds from an earlier release.
 """
 
 import json

@@ -275,6 +275,7 @@ def test_a_deposit_needs_a_deposit_deadline(chains: Chains) -> None:
         here.call("Escrow", "prepare", *flow.entry(0), sender="alice")
 
 
+@pytest.mark.slow
 def test_deposits_come_back_after_a_commit(chains: Chains) -> None:
     swap = make_swap(chains, deposit=5)
     swap.pledge(0)
@@ -293,6 +294,7 @@ def test_deposits_come_back_after_a_commit(chains: Chains) -> None:
     assert swap.held() == [900, 1_100, 1_070, 930]
 
 
+@pytest.mark.slow
 def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(chains: Chains) -> None:
     swap = make_swap(chains, deposit=5)
     for index in range(2):
@@ -319,6 +321,7 @@ def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(chains: 
         swap.compensate(1, 0)
 
 
+@pytest.mark.slow
 def test_a_lost_deposit_is_shared_to_the_wei(chains: Chains) -> None:
     here = chains[0]
     payers = ("alice", "bob", "alice", "carol", "alice")
@@ -391,6 +394,7 @@ def test_the_escape_gives_a_deposit_back_too(chains: Chains) -> None:
         swap.escape(0)
 
 
+@pytest.mark.slow
 def test_ids_match_the_python_implementation(chains: Chains) -> None:
     swap, here = make_swap(chains, deposit=3), chains[0]
     leg = replace(swap.legs[1], vault=b"\x01" * 20, market=b"\x02" * 32)

@@ -180,6 +180,7 @@ def test_a_fill_with_other_data_neither_blocks_nor_earns(chains: Chains) -> None
     claim(chains, order_id, data, origin.actor("filler"))
 
 
+@pytest.mark.slow
 def test_a_claim_pays_only_the_payee_that_the_filler_named(chains: Chains) -> None:
     origin = chains[0]
     order_id, data = open_order(chains)
@@ -230,6 +231,7 @@ def test_an_order_can_deliver_into_a_margin_account(chains: Chains) -> None:
     assert destination.call("Vault", "balance_of", account, token).value == 90
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "reason"),
     [

@@ -103,6 +103,7 @@ def test_only_the_debt_of_the_named_address_is_repaid(bank: ContractEnv) -> None
     assert (debt(bank, "DevToken", "other"), token_balance(bank, "DevToken")) == (100, 70)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("token", TOKENS)
 @pytest.mark.parametrize("how", [PAUSED, IDLE, GREEDY])
 def test_the_debtor_gets_the_funds_if_the_pool_rejects_them(
@@ -167,6 +168,7 @@ def test_a_token_cannot_reenter(bank: ContractEnv) -> None:
     assert bank.call("ReentrantToken", "successes").value == 1, "by itself it goes through"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", range(3), ids=["reverts", "says no", "burns gas"])
 def test_a_transfer_that_the_token_refuses_is_recorded_as_owed(bank: ContractEnv, how: int) -> None:
     debtor = bank.actor("debtor")

@@ -314,6 +314,7 @@ def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
     assert flow.result() == {"back"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("days", "result"), [(1, "paid"), (5, "back")])
 def test_a_flow_does_not_commit_when_its_escape_is_near(
     deployed: list[ContractEnv], days: int, result: str
@@ -328,6 +329,7 @@ def test_a_flow_does_not_commit_when_its_escape_is_near(
         assert flow.result() == {result}
 
 
+@pytest.mark.slow
 def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> None:
     junk = [Flow(net, TWO, number) for number in range(1, 9)]
     for spam_flow in junk:
@@ -344,6 +346,7 @@ def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> Non
     assert {row.outcome for row in rows} == {ABORT}
 
 
+@pytest.mark.slow
 def test_aborts_never_crowd_out_a_commit(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("keeper.snapshot.settlement.flow.MAX_FLOWS", 4)
     junk = [Flow(net, TWO, number) for number in range(1, 7)]

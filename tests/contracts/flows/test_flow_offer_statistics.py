@@ -96,6 +96,7 @@ def test_latency_counts_the_makers_and_the_committees_time_only(net: LoggedNet) 
     assert deliveries_of(net, lane(net)) == [[ObservedDelivery(90_001, took * 1_000)]]
 
 
+@pytest.mark.slow
 def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
     flow = pair(net)
     net.enter(flow, 1)  # alice never locks
@@ -120,6 +121,7 @@ def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
     assert len(deliveries_of(net, lane(net))[0]) == 1
 
 
+@pytest.mark.slow
 def test_a_makers_legs_in_one_flow_are_one_delivery(net: LoggedNet) -> None:
     flow = net.flow(
         net.leg(0, "alice", "bob", 100),
@@ -169,6 +171,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
     assert output_for(edges_of(replace(built_lane, fee_ppm=observed.fee_ppm))[0], sent) == paid
 
 
+@pytest.mark.slow
 def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None:
     """Such a flow may wait for governance's rate limit, which could make a maker look slow."""
     give_credit(net.envs[0], "alice", 100_000 * USD)
@@ -240,6 +243,7 @@ def test_unlisted_tokens_and_other_escrows_are_ignored(net: LoggedNet) -> None:
     assert deliveries_of(net, lane(net)) == [[]]
 
 
+@pytest.mark.slow
 def test_flows_between_third_parties_do_not_affect_a_lane(net: LoggedNet) -> None:
     commit(net, pair(net))
     before = deliveries_of(net, lane(net))
@@ -352,6 +356,7 @@ class Endpoint:
         return [None if time is None else {"timestamp": hex(time)} for time in times]
 
 
+@pytest.mark.slow
 async def test_logs_are_read_from_endpoints_up_to_the_cut(
     net: LoggedNet, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -136,6 +136,7 @@ def test_a_day_long_stall_at_any_step_opens_both_positions_or_none(
     assert outcomes == ["none"] * 3 + ["done"] * 7
 
 
+@pytest.mark.slow
 def test_plain_orders_with_the_same_pause_between_them_do_split(net: Net) -> None:
     """The control: without reserved credit, the second venue can reject its order."""
     net.trade(0, "alice", OPENS[0])
@@ -146,6 +147,7 @@ def test_plain_orders_with_the_same_pause_between_them_do_split(net: Net) -> Non
     assert result(net).startswith("split")
 
 
+@pytest.mark.slow
 def test_a_reorg_of_one_lock_opens_nothing(net: Net) -> None:
     deal = basis(net)
     deal.enter(0)
@@ -161,6 +163,7 @@ def test_a_reorg_of_one_lock_opens_nothing(net: Net) -> None:
     assert credit_reserved(net, 0) == 0
 
 
+@pytest.mark.slow
 def test_a_lock_needs_credit_that_lasts_and_is_free(net: Net) -> None:
     late = basis(net)
     terms = replace(late.flow.terms, lock_by=late.flow.terms.lock_by + LIFE_S)
@@ -189,6 +192,7 @@ def test_only_the_escrow_can_reserve_credit_or_open_for_a_flow(net: Net) -> None
         env.call("Perps", "order", 0, ETH_USD, E8, False, 2**59 - 1, sender="alice")
 
 
+@pytest.mark.slow
 def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: Net) -> None:
     deal = basis(net)
     deal.enter(0)

@@ -117,6 +117,7 @@ def test_a_reorg_of_one_lock_reduces_nothing(net: Net) -> None:
     assert (result(net), deal.outcomes()) == ("none", {ABORT})
 
 
+@pytest.mark.slow
 def test_only_the_owner_can_reduce_a_position(net: Net) -> None:
     env = net.envs[0]
     with pytest.raises(Reverted, match="size exceeds position"):
@@ -233,6 +234,7 @@ def test_a_flow_waits_for_capacity_in_the_next_window(net: Net) -> None:
     assert size_of(net, 0) == SIZES[0] - 4 * E8 - CLOSES[0]
 
 
+@pytest.mark.slow
 def test_a_flow_aborts_if_there_is_no_capacity_by_its_lock_deadline(net: Net) -> None:
     with_window(net, 10_000, blocks=10**6)
     Deal(net, [reduction(net, 0, 4 * E8)], 1).lock()
@@ -245,6 +247,7 @@ def test_a_flow_aborts_if_there_is_no_capacity_by_its_lock_deadline(net: Net) ->
     assert deal.outcomes() == {ABORT}
 
 
+@pytest.mark.slow
 def test_an_already_closed_position_uses_no_capacity(net: Net) -> None:
     with_window(net, 10_000, blocks=10**6)
     empty = Deal(net, [reduction(net, 1, 4 * E8)], 1)

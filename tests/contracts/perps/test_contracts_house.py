@@ -52,6 +52,7 @@ def test_positions_grow_only_while_the_pool_can_cover_the_gap(env: ContractEnv) 
     assert at_risk(env) == 10_000 * USD
 
 
+@pytest.mark.slow
 def test_without_keepers_positions_only_shrink(env: ContractEnv) -> None:
     back_house(env, 10_000 * USD, 2, expiry=env.now + 600)
     give_credit(env, "trader", 10_000 * USD)

@@ -93,6 +93,7 @@ def test_credit_is_the_limit_of_initial_margin_and_fee(env: ContractEnv) -> None
         trade(env, "trader", 1)
 
 
+@pytest.mark.slow
 def test_margin_counts_every_market(env: ContractEnv) -> None:
     give_credit(env, "trader", 2_000 * USD)
     trade(env, "trader", 5 * E8)
@@ -121,6 +122,7 @@ def test_local_losses_use_up_credit(env: ContractEnv) -> None:
     trade(env, "trader", 6 * E8)
 
 
+@pytest.mark.slow
 def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(env: ContractEnv) -> None:
     give_credit(env, "trader", 1_100 * USD)
     trade(env, "trader", 5 * E8)
@@ -134,6 +136,7 @@ def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(env: Cont
     trade(env, "trader", 3 * E8)
 
 
+@pytest.mark.slow
 def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
     give_credit(env, "trader", 5_000 * USD, expiry=env.now + 1)
     env.mine()
@@ -159,6 +162,7 @@ def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
     apply_credit(env, **{**fields, "nonce": 4})
 
 
+@pytest.mark.slow
 def test_credit_is_lowered_by_the_owner_alone(env: ContractEnv) -> None:
     expiry = env.now + 3_600
     give_credit(env, "trader", 2_000 * USD, expiry=expiry)
@@ -187,6 +191,7 @@ def test_a_position_cannot_be_flipped_or_reduced_below_zero(env: ContractEnv) ->
         trade(env, "trader", 1, market=keccak(b"no market"))
 
 
+@pytest.mark.slow
 def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(env: ContractEnv) -> None:
     give_credit(env, "trader", 50_000 * USD)
     trade(env, "trader", 10 * E8)
@@ -206,6 +211,7 @@ def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(env: Contract
     assert not env.call("Perps", "credit", account_id(env.actor("trader"))).value[3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "age", "reason"),
     [
@@ -256,6 +262,7 @@ def liquidate_public(env: ContractEnv, account: bytes, size: int = 10 * E8) -> R
     )
 
 
+@pytest.mark.slow
 def test_anyone_liquidates_after_public_after_with_no_certificate(env: ContractEnv) -> None:
     account = make_liquidatable(env)
     with env.reverts("perps: not flagged"):
@@ -275,6 +282,7 @@ def test_anyone_liquidates_after_public_after_with_no_certificate(env: ContractE
         liquidate_public(env, account)
 
 
+@pytest.mark.slow
 def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(env: ContractEnv) -> None:
     account = make_liquidatable(env)
     set_price(env, "ETH", 1_950)
@@ -300,6 +308,7 @@ def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(env: Contrac
         liquidate_public(env, account)
 
 
+@pytest.mark.slow
 def test_an_old_flag_goes_stale(env: ContractEnv) -> None:
     account = make_liquidatable(env)
     env.call("Perps", "flag", account)
@@ -311,6 +320,7 @@ def test_an_old_flag_goes_stale(env: ContractEnv) -> None:
     liquidate_public(env, account)
 
 
+@pytest.mark.slow
 def test_the_owner_may_reduce_while_flagged(env: ContractEnv) -> None:
     account = make_liquidatable(env)
     env.call("Perps", "flag", account)

@@ -76,6 +76,7 @@ def revoke(env):
     env.call("Committee", "revoke", *voted(leaf), (), EPOCH)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("py_evm")
 def test_a_revoked_credit_opens_nothing(env):
     env.deploy("Perps", *perps_args(env, fill_fee=USD))
@@ -104,6 +105,7 @@ def test_trading_resumes_with_a_credit_that_members_voted_for(env):
     trade(env, "trader", E8)
 
 
+@pytest.mark.slow
 def test_a_rotation_ends_no_credit(env):
     give_credit(env, "trader", 1_000 * USD)
     seat(env, PrivateKey(b"\7" * 32), lives=5)

@@ -43,6 +43,7 @@ def test_the_venue_has_room_for_another_thousand_bytes():
     assert len(runtime) + immutables <= 24_576 - 1_000
 
 
+@pytest.mark.slow
 def test_a_quote_is_valid_until_the_feed_takes_over(env, venue):
     venue.close(10)
     quote = venue.vote(1_990)
@@ -78,6 +79,7 @@ def test_a_quote_serves_only_its_price_its_order_and_its_terms(env, venue):
         venue.fill_quoted(quote)
 
 
+@pytest.mark.slow
 def test_a_stolen_group_key_prices_no_order(env, venue):
     venue.open(1)
     order = venue.account, venue.due["number"], venue.due["terms"].to_bytes(32)
@@ -152,6 +154,7 @@ def test_a_pending_opening_holds_its_room_in_the_pool(env, venue):
     assert venue.quote(2_200).size == 10
 
 
+@pytest.mark.slow
 def test_a_pending_opening_keeps_its_owner_engaged_after_its_credit(env, venue):
     venue.close(10)
     venue.quote(2_000)
@@ -161,6 +164,7 @@ def test_a_pending_opening_keeps_its_owner_engaged_after_its_credit(env, venue):
     assert venue.quote(2_000).size == 1
 
 
+@pytest.mark.slow
 def test_a_new_aggregator_gives_no_price(env, venue):
     """A proxy that gets another aggregator counts its rounds from 1, in a new phase."""
     venue.close(10)
@@ -173,6 +177,7 @@ def test_a_new_aggregator_gives_no_price(env, venue):
     assert env.call("Rounds", "order_price", feed, *asked, other_phase, at, False, 0).value == 0
 
 
+@pytest.mark.slow
 def test_a_round_that_was_observed_within_the_delay_can_only_worsen_the_price(env, venue):
     venue.close(10)
     due_at = env.now + DELAY_S
@@ -194,6 +199,7 @@ def test_two_rounds_a_second_cancel_no_order(env, venue):
     assert venue.fill() == Fill(size=-10, price=1_990)
 
 
+@pytest.mark.slow
 def test_a_silent_feed_cancels_an_order_and_its_trigger_can_fire_again(env, venue):
     venue.set_trigger(BELOW, terms(2_000))
     venue.fire()
@@ -205,6 +211,7 @@ def test_a_silent_feed_cancels_an_order_and_its_trigger_can_fire_again(env, venu
     assert venue.quote(1_995).size == -10
 
 
+@pytest.mark.slow
 def test_a_flows_order_waits_for_a_price_until_the_keepers_are_gone(env, venue):
     venue.as_escrow("reduce_for", ETH, 4)
     for _ in range(2):
@@ -213,6 +220,7 @@ def test_a_flows_order_waits_for_a_price_until_the_keepers_are_gone(env, venue):
     assert venue.fill(DELAY_S + MAX_AGE_S + 1) == Fill(size=-4, price=2_000)
 
 
+@pytest.mark.slow
 def test_an_order_behind_another_is_priced_only_after_it(env, venue):
     venue.set_trigger(BELOW, terms(2_000))
     venue.open(1, BTC)

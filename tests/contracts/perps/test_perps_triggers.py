@@ -72,6 +72,7 @@ def test_a_stale_or_invalid_price_fires_nothing(env, reached):
         reached.fire()
 
 
+@pytest.mark.slow
 def test_a_queued_trigger_does_not_touch_a_later_position(reached):
     reached.open(3)
     reached.fire()
@@ -81,6 +82,7 @@ def test_a_queued_trigger_does_not_touch_a_later_position(reached):
     assert reached.held() == 3
 
 
+@pytest.mark.slow
 def test_it_queues_once_behind_an_order_and_closes_the_size_when_it_becomes_due(env, reached):
     reached.open(1)
     reached.fire()
@@ -89,6 +91,7 @@ def test_it_queues_once_behind_an_order_and_closes_the_size_when_it_becomes_due(
     assert [reached.quote(1_990).size for _ in range(2)] == [1, -11]
 
 
+@pytest.mark.slow
 def test_a_partial_take_profit_fires_once_and_leaves_the_stop_loss(env, venue):
     venue.set_trigger(ABOVE, terms(2_005, PPM // 2))
     venue.set_trigger(BELOW, terms(1_995))
@@ -100,6 +103,7 @@ def test_a_partial_take_profit_fires_once_and_leaves_the_stop_loss(env, venue):
     assert venue.triggers() == [terms(1_995), 0]
 
 
+@pytest.mark.slow
 def test_one_order_opens_a_short_with_both_triggers(venue):
     venue.open(-1, BTC, below=terms(50_000), above=terms(60_100))
     venue.quote(60_000)
@@ -110,6 +114,7 @@ def test_one_order_opens_a_short_with_both_triggers(venue):
     assert venue.triggers(BTC) == [0, 0]
 
 
+@pytest.mark.slow
 def test_the_owner_cannot_refuse_the_price(env, reached):
     reached.fire()
     reached.publish(1_950)
@@ -135,12 +140,14 @@ def test_a_cancelled_opening_ends_its_triggers_unless_there_is_a_position(venue,
     assert venue.triggers(market) == [left, 0]
 
 
+@pytest.mark.slow
 def test_it_closes_what_a_partial_liquidation_has_left(reached):
     reached.fire()
     reached.liquidate(4)
     assert reached.quote(1_990).size == -6
 
 
+@pytest.mark.slow
 def test_a_full_liquidation_cancels_its_order_for_free(reached):
     reached.fire()
     reached.liquidate(10)
@@ -149,6 +156,7 @@ def test_a_full_liquidation_cancels_its_order_for_free(reached):
     assert (reached.read("realised"), reached.triggers()) == (realised, [0, 0])
 
 
+@pytest.mark.slow
 def test_no_expired_credit_pause_or_stop_of_the_whole_chain_delays_it(env, reached):
     reached.publish(1_990, after_s=100_000)
     env.call("Breaker", "pause", bytes(32), sender="governor")
@@ -189,6 +197,7 @@ def test_a_trigger_needs_a_position(env, venue, market):
         venue.fire(BELOW, market)
 
 
+@pytest.mark.slow
 def test_a_compaction_removes_only_the_record_of_a_trigger_that_has_ended(env, venue):
     for wanted in (terms(2_100), 0):
         ((_, topics, data),) = venue.set_trigger(ABOVE, wanted).logs

@@ -319,6 +319,7 @@ def test_amounts_are_exact():
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_a_rate_limit_without_a_time_pauses_requests():
     port, asked = free_port(), []
     routes = {"/": lambda query: asked.append(query) or Response(b"", 429)}
@@ -329,6 +330,7 @@ async def test_a_rate_limit_without_a_time_pauses_requests():
     assert "requests pause" in answers[-1].error
 
 
+@pytest.mark.slow
 async def test_a_burst_of_requests_stays_within_circles_rate_limit(autojump_clock, monkeypatch):
     times = {"a.invalid": [], "b.invalid": []}
 

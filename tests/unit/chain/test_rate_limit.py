@@ -30,6 +30,7 @@ def provider(plan="unlimited", **changes):
     return Provider(replace(load(plan), **changes), ClockedNode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plan", ["alchemy-free", "infura-free", "base-public"])
 async def test_a_scan_does_not_starve_the_guard(plan, autojump_clock):
     limited = provider(plan)
@@ -169,6 +170,7 @@ async def test_the_only_endpoint_is_asked_again_if_one_of_its_nodes_lags(autojum
     assert chain.endpoints.health[0].requests == asked + 1, "a lasting lag costs no more"
 
 
+@pytest.mark.slow
 async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
     counted = provider()
     chain = EvmChain(31_501, [InProcess(counted)], failover=True)

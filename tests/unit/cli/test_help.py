@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 import typer
 from typer.testing import CliRunner
 
@@ -31,6 +32,7 @@ def test_text_in_square_brackets_is_shown(monkeypatch):
     assert "A section of [venues]." in CliRunner().invoke(main.app, ["top", "--help"]).stdout
 
 
+@pytest.mark.slow
 def test_no_option_name_or_summary_is_truncated_at_80_columns():
     root = typer.main.get_command(main.app)
     for name, command in below(root, "keeper"):
@@ -64,6 +66,7 @@ def test_init_without_a_network_names_the_standalone_flag(tmp_path):
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_help_shows_placeholders_instead_of_python_types():
     text = " ".join(CliRunner().invoke(main.app, ["init", "--help"]).stdout.split())
     assert "--http-port HTTP_PORT " in text

@@ -45,6 +45,7 @@ def home(
         yield tmp_path / "home"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

@@ -50,6 +50,7 @@ def by_web3(name, function, *args):
     return bytes.fromhex(contract.encode_abi(function, checksummed(args))[2:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONTRACTS)
 def test_every_function_and_overload_has_the_bytes_of_web3(name):
     random = Random(name)

@@ -28,6 +28,7 @@ def test_immutables_do_not_matter_but_every_byte_of_code_does():
     assert not is_released("Perps", code)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", PROVEN_VERSIONS)
 def test_a_chain_and_its_next_vault_have_the_released_creation_code(version):
     arguments = Arguments(b"\1" * 20, Delays(), True, (), {}, wrapped=b"\2" * 20).publish()

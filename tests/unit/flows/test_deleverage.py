@@ -3,6 +3,7 @@
 from dataclasses import replace
 from itertools import compress, product
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -84,6 +85,7 @@ def assert_safe(legs: list[Leg], reduction: Reduction) -> None:
 sizes = st.integers(-50 * E8, 50 * E8)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.integers(1, 3), st.sampled_from((ETH, BTC)), sizes), max_size=5),
     st.integers(0, 300),

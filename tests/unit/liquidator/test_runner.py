@@ -291,6 +291,7 @@ def test_settings_and_coins_are_read_and_unknown_kinds_refused(tmp_path: Path) -
         configs.load(tmp_path)
 
 
+@pytest.mark.slow
 def test_only_fields_marked_updatable_change_live() -> None:
     module = f"{Liquidation.__module__}:{Liquidation.__name__}"
     schema = describe(module)["schema"]

@@ -74,6 +74,7 @@ def reference(book):
     return margins
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "extreme"), [(1, 0.0), (2, 0.1), (3, 0.3)])
 def test_every_question_has_the_reference_answer(seed, extreme):
     for book in history(seed, extreme):
@@ -99,6 +100,7 @@ def test_every_question_has_the_reference_answer(seed, extreme):
         assert book.positions.packed(np.arange(len(packed))[::2]) == packed[::2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "extreme"), [(4, 0.0), (5, 0.3)])
 def test_sums_by_key_and_by_account_include_the_priced_legs_of_unpriced_accounts(seed, extreme):
     for book in history(seed, extreme):

@@ -31,6 +31,7 @@ def shown(network):
     return first_liquidation_price(view, legs, ETH)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("asset", "amount", "sizes", "direction"),
     [

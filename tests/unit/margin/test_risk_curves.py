@@ -183,6 +183,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_keeper_risk_prints_a_table_json_and_a_plot(file: Path, tmp_path: Path) -> None:
     shown = runner.invoke(risk_cli.app, [str(file)])
     assert shown.exit_code == 0

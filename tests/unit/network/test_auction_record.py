@@ -138,6 +138,7 @@ def test_an_order_is_recorded_once_with_its_rebate() -> None:
     assert_reproduces(auction)
 
 
+@pytest.mark.slow
 def test_a_duty_is_recorded_once_with_the_winner_of_a_tie() -> None:
     env = RecordingDuties()
     duties = [env.guarded(dict.fromkeys(order_model.KEEPERS, USD // 10)) for _ in range(4)]

@@ -13,6 +13,7 @@ from keeper.node.systemd import render
 from tests.unit.node.live_config import FILE
 
 
+@pytest.mark.slow
 def test_systemd_accepts_the_unit_and_rates_it_as_sandboxed(tmp_path: Path) -> None:
     home = tmp_path / "home"
     home.mkdir()
@@ -43,6 +44,7 @@ def test_a_path_that_systemd_would_misread_is_refused(name: str) -> None:
         render(Path("/srv") / name, "keeper")
 
 
+@pytest.mark.slow
 def test_a_unit_that_loses_its_password_names_the_option_that_restores_it(tmp_path: Path) -> None:
     (tmp_path / "keeper.toml").write_text(FILE)
     (tmp_path / "flowkeeper.service").write_text(render(tmp_path, "keeper", Path("/etc/word")))

@@ -127,6 +127,7 @@ def test_no_bytes_crash_the_decoder(raw: bytes) -> None:
         decode(raw)
 
 
+@pytest.mark.slow
 @given(at=st.integers(0, 10_000), bit=st.integers(0, 7))
 @settings(max_examples=300, deadline=None)
 def test_a_flipped_bit_is_refused_or_another_message(at: int, bit: int) -> None:

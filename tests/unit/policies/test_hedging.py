@@ -199,6 +199,7 @@ def played(hedged: bool) -> HedgingSimulator:
     return env
 
 
+@pytest.mark.slow
 def test_a_day_of_trades_stays_in_its_band_and_drifts_without_the_policy() -> None:
     score = played(hedged=True).score
     assert score.inside_ppm >= 990_000

@@ -202,6 +202,7 @@ def test_a_malformed_plan_raises_config_error(change: Callable[[Plan], Any]) -> 
         read_plan(changed(sample_plan(), change), "plan")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     ["", "[]", "7", "{}", "[" * 100_000, '{"plan": ' * 100_000, '{"plan": 1e999}', " " * (1 << 21)],

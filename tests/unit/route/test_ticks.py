@@ -44,6 +44,7 @@ def test_a_price_is_in_the_tick_below_it(tick: int, ppm: int) -> None:
     assert tick_at(low + (high - 1 - low) * ppm // PPM) == tick
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 50), st.integers(10**6, 10**26), st.integers(1, 10**24), st.booleans())
 def test_a_larger_swap_returns_more_at_a_worse_price(

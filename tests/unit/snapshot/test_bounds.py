@@ -106,6 +106,7 @@ def test_large_requests_that_are_always_refused_do_not_starve_a_small_one():
     }
 
 
+@pytest.mark.slow
 def test_large_tasks_without_bids_on_one_chain_leave_places_for_another():
     network = SlowNetwork(30, pool_usd=10**10, bond_usd=0)
     network.open_longs(MAX_TASKS, MAX_TASKS, A, scale=12)

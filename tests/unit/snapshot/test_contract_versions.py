@@ -33,6 +33,7 @@ def test_a_credit_names_the_sum_of_the_final_losses(network, results, named):
     assert credit.fields[4:] == named
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", [NETWORK, SIXTH_NETWORK, FOURTH_NETWORK], ids=["7", "6", "4"])
 @pytest.mark.parametrize("size", [4 * UNIT, -4 * UNIT])
 def test_an_award_names_the_signed_position_and_the_price(network, size):

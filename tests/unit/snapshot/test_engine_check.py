@@ -78,6 +78,7 @@ def test_the_sample_reaches_every_account(monkeypatch):
     assert any(falling(env).book.mismatch for _ in range(60))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["fetched state", "new epoch"])
 def test_a_member_does_not_return_to_an_engine_that_has_failed(monkeypatch, event):
     env = network()

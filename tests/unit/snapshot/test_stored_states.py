@@ -34,6 +34,7 @@ def stored_bytes(store: Store) -> int:
     return store.read("SELECT total(length(content)) FROM chunks")[0][0]
 
 
+@pytest.mark.slow
 def test_a_deposit_stores_a_small_part_of_the_state() -> None:
     store, state = Store(":memory:"), large_state(5_000)
     finalize(Archive(store), 1, state)
@@ -74,6 +75,7 @@ def fail_at_write(store: Store, number: int) -> None:
                 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_failure_at_any_write_leaves_a_whole_state(restarts: bool) -> None:
     first, view = large_state(60), STATE_VIEWS + 1  # the second view also deletes the first state
@@ -116,6 +118,7 @@ def test_a_lost_chunk_is_reported_as_damage() -> None:
         Archive(store).state()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("home", ["home1", "home4"])
 def test_the_state_of_the_first_release_is_migrated(home: str, tmp_path: Path) -> None:
     file = tmp_path / "keeper.db"

@@ -137,6 +137,7 @@ def store_finished_task(ledger: TransactionLedger, number: int, at: int, deadlin
     return key
 
 
+@pytest.mark.slow
 def test_the_ledger_prunes_old_finished_tasks() -> None:
     store = Store(":memory:")
     ledger = TransactionLedger(store)
@@ -495,6 +496,7 @@ def test_profit_comes_from_receipts() -> None:
     assert profit([bad], us, dust).usd_e6 == -1, "a cost is rounded up"
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 2**40),
     st.integers(0, 2**40),

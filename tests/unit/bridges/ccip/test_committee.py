@@ -140,6 +140,7 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
         signer(keccak(b"outsider"))
 
 
+@pytest.mark.slow
 def test_early_frames_and_arrived_ids_are_bounded_and_no_message_is_dropped() -> None:
     member = signer(KEYS[0])
     for number in range(MAX_EARLY_FRAMES + 5):

@@ -65,6 +65,7 @@ async def test_a_year_of_headers_is_fetched_once(monkeypatch, tmp_path, autojump
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "pinned", "cause"),
     [
@@ -195,6 +196,7 @@ async def test_a_dead_daemon_gets_one_request_per_poll(connect, autojump_clock):
     assert daemon.requests == 1
 
 
+@pytest.mark.slow
 async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, autojump_clock):
     daemon = FaultyDaemon(400, lambda number, call: call[0] == "getblock" and 20 < number < 80)
     chain = connect(daemon)

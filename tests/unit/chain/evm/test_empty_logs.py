@@ -131,6 +131,7 @@ async def test_one_empty_answer_loses_no_event(query: int) -> None:
     assert await follow(watcher, node) == (LAST, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bloom", "name", "value"),
     [

@@ -43,6 +43,7 @@ async def test_a_header_is_held_for_an_hour() -> None:
     assert provider.asked == [provider.blocks[HOUR - 1]["hash"]]
 
 
+@pytest.mark.slow
 async def test_a_block_is_missing_only_where_no_endpoint_has_it() -> None:
     """After a reorganisation, a stalled node's answer must not override the others."""
 

@@ -17,6 +17,7 @@ items: st.SearchStrategy[rlp.Item] = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(items)
 def test_rlp_agrees_with_the_reference(item: rlp.Item) -> None:
     raw = rlp.encode(item)
@@ -61,6 +62,7 @@ def hashed_only(proof: list[bytes]) -> list[bytes]:
     return [node for index, node in enumerate(proof) if index == 0 or len(node) >= 32]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2, 3, 17, 300])
 def test_proofs_of_presence_and_absence(count: int) -> None:
     rng = random.Random(count)

@@ -88,6 +88,7 @@ def test_every_batching_gives_the_same_root_and_records(folds):
             assert unfinished == list(expected.starting(CONTRACT, topic, ())), f"seed {seed}"
 
 
+@pytest.mark.slow
 def test_a_table_from_folded_storage_has_the_root_of_one_built_block_by_block():
     spec = ChainSpec(7, (("Vault", CONTRACT),), folds=True)
     for seed in range(20):
@@ -169,6 +170,7 @@ def test_the_root_commits_to_folded_events_and_is_unaffected_by_pruning() -> Non
     assert forgetful.apply([used(3)]).root == table.apply([used(3)]).root
 
 
+@pytest.mark.slow
 def test_an_index_does_not_grow_with_finished_records() -> None:
     index = AccountIndex(CHAIN, folds=True)
     heads = sorted(HEADER_TOPICS)
@@ -212,6 +214,7 @@ async def started(chain: Chain, store: IndexStore, cut: SeenHead | None = None) 
     return newest.table
 
 
+@pytest.mark.slow
 async def test_a_restart_reads_only_new_blocks() -> None:
     store, chain = Store(":memory:"), Chain()
     chain.mine(2 * FOLD_INTERVAL_BLOCKS)
@@ -227,6 +230,7 @@ async def test_a_restart_reads_only_new_blocks() -> None:
     assert list(again.records(VAULT, BALANCE)) == list(whole.records(VAULT, BALANCE))
 
 
+@pytest.mark.slow
 async def test_stored_events_of_an_orphaned_block_are_not_used() -> None:
     store, chain, other = Store(":memory:"), Chain(), Chain()
     chain.mine(2 * FOLD_INTERVAL_BLOCKS)

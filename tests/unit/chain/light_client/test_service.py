@@ -71,6 +71,7 @@ async def test_the_service_catches_up_after_a_long_downtime(env: BeaconEnv) -> N
     assert service.client.finalized.beacon.root() == env.final().root
 
 
+@pytest.mark.slow
 async def test_an_update_ahead_of_the_local_clock_is_retried(env: BeaconEnv) -> None:
     """The newest update is refused as too early, and taken once this node is in its slot, too."""
     service = await _started(env)
@@ -92,6 +93,7 @@ async def test_a_wrong_trusted_root_gives_no_anchor(env: BeaconEnv) -> None:
     assert service.anchor() is None
 
 
+@pytest.mark.slow
 async def test_a_stalled_chain_is_reported_until_it_finalizes_again(env: BeaconEnv) -> None:
     service = await _started(env)
     env.beacon.faults.stalled = True
@@ -107,6 +109,7 @@ async def test_a_stalled_chain_is_reported_until_it_finalizes_again(env: BeaconE
     assert service.anchor() != anchor
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "value", "reason"),
     [
@@ -218,6 +221,7 @@ async def test_a_restart_resumes_from_the_stored_state(env: BeaconEnv) -> None:
     assert again.client.finalized.beacon.root() == env.final().root
 
 
+@pytest.mark.slow
 async def test_another_trusted_root_starts_anew(env: BeaconEnv) -> None:
     store = Store(":memory:")
     await _service(env, store=store).step(env.header)

@@ -62,6 +62,7 @@ def test_a_removal_replaces_the_admission_of_the_same_keeper(home):
     assert OwnApprovals(home).subjects() == (approvals.removal(KEEPER),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "error"),
     [

@@ -59,6 +59,7 @@ def test_a_share_is_restored_with_its_public_files(
         run(*arguments)
 
 
+@pytest.mark.slow
 def test_a_later_record_replaces_a_share_and_another_keys_record_is_kept(tmp_path, monkeypatch):
     net, given = KeyedCommittee(), tmp_path / "given.bin"
     settings = SimpleNamespace(keys=tmp_path, password=lambda: "word")

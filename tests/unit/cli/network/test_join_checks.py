@@ -40,6 +40,7 @@ def bond(tmp_path, monkeypatch):
     return join.join_bond
 
 
+@pytest.mark.slow
 def test_a_pasted_address_is_trimmed(tmp_path, bond):
     assert not error_of(*INIT, "--network=network.json", f"--bootstrap= {PEER} \r")
     file = tmp_path / "home/keeper.toml"
@@ -79,6 +80,7 @@ def test_no_bond_is_posted_with_invalid_settings(tmp_path, bond, old, new, messa
     bond.assert_not_called()
 
 
+@pytest.mark.slow
 def test_no_bond_is_posted_if_the_keeper_cannot_run(tmp_path, monkeypatch, bond):
     assert not error_of(*INIT, "--network=network.json")
     assert "--log-level" in error_of(*JOIN, "--log-level=loud")

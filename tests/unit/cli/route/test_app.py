@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pytest
 from click.testing import Result
 from msgspec import structs
 from typer.testing import CliRunner
@@ -87,6 +88,7 @@ def test_rebalance_shows_moves_cost_and_bound(tmp_path: Path) -> None:
     assert (late.exit_code, "infeasible" in late.output) == (0, True)
 
 
+@pytest.mark.slow
 def test_intents_are_netted_before_anything_moves(tmp_path: Path) -> None:
     intents = ("--intent", "1:10=700000", "--intent", "10:1=300000", "--json")
     result = json.loads(balance(tmp_path, *intents).output)

@@ -41,6 +41,7 @@ def checked_plan(folder, lanes, amount, *options, asset="USDC", swaps=()):
     return json.loads(quoted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("capacity", [UNBOUNDED, 10**7 * USD])
 @pytest.mark.parametrize("dollars", [1, 100, 50_000, 5_000_000])
 def test_the_direct_lane_carries_everything_and_is_proven_best(tmp_path, capacity, dollars):

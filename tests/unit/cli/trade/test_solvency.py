@@ -75,6 +75,7 @@ def test_a_statement_is_requested_proven_verified_and_opened(tmp_path: Path, dat
     assert "another key" in other.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("node")
 def test_bad_input_is_named(tmp_path: Path) -> None:
     assert "not a health factor" in ask(tmp_path / "s", "--health", "inf").stderr
@@ -100,6 +101,7 @@ def proven(folder: Path, *more: object) -> Path:
     return folder / "file.json"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("node")
 def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> None:
     clock = SimpleNamespace(id=NETWORK, genesis_time_ms=1_800_000_000_000, tick_ms=1_000)

@@ -242,6 +242,7 @@ def test_the_holder_and_the_challenge_are_signed() -> None:
         replace(CLAIM, holder="A Fund")
 
 
+@pytest.mark.slow
 def test_owners_of_several_accounts_get_the_same_list_as_every_other_candidate() -> None:
     single = sheet(600, rich=600)
     keys = [trader(number).public_key.format() for number in range(300)]

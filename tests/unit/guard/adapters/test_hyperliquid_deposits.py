@@ -267,6 +267,7 @@ async def test_a_deposit_is_found_after_the_clock_was_set_back():
     assert (await outcomes.deposit_progress(BURNED)).phase is Phase.DONE
 
 
+@pytest.mark.slow
 async def test_a_jump_of_the_clock_does_not_make_the_planner_give_up_a_deposit(autojump_clock):
     env = PairEnv()
     env.exchange.deposit(SHORT, 10_000)

@@ -63,6 +63,7 @@ async def test_only_a_danger_fails_the_readiness(autojump_clock, env):
             assert guard.status_of(env.account.key).protection.is_failing == is_failing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     ["repeated", "not found", "no accounts", "no rows", "rate limit", "rate limit until a date"],

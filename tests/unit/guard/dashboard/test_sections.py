@@ -53,6 +53,7 @@ async def test_a_sale_beyond_the_debt_is_announced_with_the_debt(autojump_clock)
     assert env.messages[0][0].endswith("was rescued: $12,000.00 repaid by selling collateral")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share_left", "next_day"), [(0, "liquidated"), (0.5, "protected")])
 async def test_a_liquidated_loan_is_not_shown_as_protected(autojump_clock, share_left, next_day):
     async with GuardEnv(20_000 if share_left else 0).run() as env:

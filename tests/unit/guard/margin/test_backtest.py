@@ -123,6 +123,7 @@ def test_without_a_reserve_both_legs_shrink_by_the_same_size(end):
     assert 0.0005 * traded < guarded.loss < 0.0015 * traded, "fees and slippage, and little delta"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pair", [GuardedPair, BaselinePair])
 def test_the_loss_is_what_the_accounts_lack_at_the_end(pair):
     prices = 100 * np.exp(np.random.default_rng(3).normal(-0.0002, 0.002, 2_000).cumsum())

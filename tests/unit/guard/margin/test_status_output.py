@@ -28,6 +28,7 @@ from tests.support.guard.memory_chains import AWAY, USDC, GuardEnv
 from tests.support.guard.pairs import LONG, PairEnv
 
 
+@pytest.mark.slow
 async def test_reports_name_the_venue_and_the_direction(autojump_clock):
     env = PairEnv()
     await env.open_pair(reserve=50_000)
@@ -96,6 +97,7 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
     assert bool(warning) == bool(status.cannot_reduce_reason)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [Mode.LIVE, Mode.SHADOW])
 async def test_explain_and_doctor_name_a_leg_that_cannot_follow(autojump_clock, mode):
     env = PairEnv()

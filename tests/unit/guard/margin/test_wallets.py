@@ -11,6 +11,7 @@ from keeper.guard.margin.wallets import WalletWatch
 from tests.support.exchanges.hyperliquid import now
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("age_s", "reads"), [(0, 60), (3_600, 1)])
 async def test_a_wallet_is_read_often_only_during_the_grace_period(
     autojump_clock, monkeypatch, age_s, reads

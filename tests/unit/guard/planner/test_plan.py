@@ -162,6 +162,7 @@ def test_the_levels_are_weighted_by_the_uncorrelated_debt(dollars, trigger):
     assert mixed_loan(debts, [token("wstETH", 12_000, 950_000)]).rule.level(0) == trigger
 
 
+@pytest.mark.slow
 def test_more_collateral_never_raises_a_level_or_causes_a_rescue():
     rng, symbols = random.Random(1), ("wstETH", "WETH", "USDC", "cbBTC", "PT-sUSDE")
     for _ in range(500):

@@ -104,6 +104,7 @@ async def test_an_unlisted_coin_disturbs_no_other_and_is_rarely_asked_for(autoju
     assert opened.count("kraken") <= 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error_s", "cause"), [(-5, "ahead of this machine's clock"), (60, "arrive 60 s late")]
 )

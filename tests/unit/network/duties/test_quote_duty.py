@@ -75,6 +75,7 @@ async def test_a_fill_that_a_reorg_removes_is_sent_again(autojump_clock):
         assert len(life.chain.sent) == 2
 
 
+@pytest.mark.slow
 async def test_the_cap_grows_with_the_value_and_a_dearer_order_is_still_quoted(autojump_clock):
     async with running() as life:
         life.chain.base_fee = 100 * GWEI
@@ -106,6 +107,7 @@ async def test_unpaid_closes_use_the_daily_budget_and_paid_orders_do_not(autojum
         assert OVER_BUDGET not in causes(life.members[0].sender), "dust raises no alert"
 
 
+@pytest.mark.slow
 async def test_at_a_failed_feed_only_orders_that_members_would_send_are_quoted(autojump_clock):
     async with running() as life:
         life.model.round = replace(life.model.round, observed_at=START - 2 * HEARTBEAT_S)
@@ -131,6 +133,7 @@ async def test_an_order_without_a_quote_is_pending_with_the_cause(autojump_clock
         assert work.cause == "the exchanges' price is too far from the feeds'"
 
 
+@pytest.mark.slow
 async def test_larger_orders_that_wait_for_a_round_displace_none_that_has_one(autojump_clock):
     async with running() as life:
         life.books = []

@@ -57,6 +57,7 @@ def sent(logs, seconds=60, me=0, now=READY, rules=None, result=0):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("me", range(4))
 def test_members_try_in_turn(me):
     assert len(sent(holding(ACCOUNT), max(1, me * TURN_S - 1), me)) == (me == 0)
@@ -78,6 +79,7 @@ def test_pending_payments_come_first_for_a_limited_time():
     assert len(sent(logs, MOVE_DELAY_S + 1)) == 1
 
 
+@pytest.mark.slow
 def test_unmined_calls_on_one_chain_take_no_place_of_another():
     most = KINDS["move"].concurrent
     token = next(one.address for one in NETWORK.chain(B).tokens if one.asset == USDC)
@@ -87,6 +89,7 @@ def test_unmined_calls_on_one_chain_take_no_place_of_another():
     assert sorted(request.chain for request in sent(logs)) == [A] * most + [B]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("made", "now", "calls"), [(LEAF, 50, 1), (LEAF, 49, 0), (bytes(32), 50, 0)]
 )
@@ -109,6 +112,7 @@ def test_a_balance_moves_only_if_it_is_worth_the_gas_of_its_chain(amount, moves)
     assert len(sent(holding(ACCOUNT, amount=amount), rules={STATE_KEY: state.encode()})) == moves
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("final", "head", "calls"), [(0, 0, 1), (-1, 0, 0), (0, -1, 0)])
 def test_a_pot_is_split_if_it_is_worth_the_gas_and_no_member_has_split_it(final, head, calls):
     least, venue = min_pot(ClearingEnv().parameters), address(B, "Perps")

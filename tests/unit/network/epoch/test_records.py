@@ -105,6 +105,7 @@ async def test_a_record_of_the_key_for_another_committee_does_not_end_the_search
     assert await keeper.records.find(named) == keeper.pending[0][1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_selected", "agreed", "is_installed", "advice"),
     [
@@ -229,6 +230,7 @@ async def test_a_new_key_raises_an_alert_until_a_backup_has_it(keeper, tmp_path,
     assert not await keeper.alerts_after(10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_devnet", "has_view", "is_raised"),
     [(False, True, True), (False, False, False), (True, True, False)],

@@ -75,6 +75,7 @@ def test_a_rest_is_never_taken_for_a_stall(tick_ms, ticks):
     assert rest_ticks(tick_ms) == ticks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leaders_fail", [False, True])
 def test_consensus_waits_through_a_rest_and_skips_a_mute_leader_once_awake(leaders_fail):
     awake = range(30, 60)

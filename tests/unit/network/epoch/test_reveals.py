@@ -47,6 +47,7 @@ async def test_leaders_propose_although_each_lacks_one_reported_reveal(nursery, 
         assert application(tables, (EchoRule(),)).validate(block) == Valid(proposed.root)
 
 
+@pytest.mark.slow
 async def test_faulty_members_delay_no_fetch_and_the_fetched_are_bounded(nursery, autojump_clock):
     async def request(peer, *_):
         if peer == b"silent":

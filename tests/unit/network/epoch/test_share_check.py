@@ -26,6 +26,7 @@ async def compare(check, seconds=20):
     return found[0][0] if found else None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("own", "peers"), [(0, 1), (0, 2), (1, 2), (1, 3), (3, 1), (2, 1), (1, 0)])
 async def test_the_later_ceremony_counts(net, autojump_clock, own, peers):
     ceremonies = [net.ceremony()]
@@ -60,6 +61,7 @@ async def test_a_share_is_compared_once_for_each_link(net, autojump_clock):
         await compare(check)
 
 
+@pytest.mark.slow
 async def test_an_unsigned_or_foreign_record_is_no_evidence(net, autojump_clock):
     first = net.ceremony()
     share, record = net.ceremony(first)[0]

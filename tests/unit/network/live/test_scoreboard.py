@@ -209,6 +209,7 @@ def test_a_filler_earns_the_spread_less_its_rebate_when_the_origin_pays(env, fil
     assert [ended.outcome for ended in env.ended] == ["executed" if earned else "taken"]
 
 
+@pytest.mark.slow
 def test_a_restart_keeps_the_results_and_follows_every_running_auction(env):
     tasks = env.fall(MAX_KEPT)
     env.auction({FIRST: dict.fromkeys(tasks, 20 * USD)})

@@ -79,6 +79,7 @@ def test_the_alert_names_what_keeps_accounts_from_an_award(options, cause):
     assert cause in backlog.cause
 
 
+@pytest.mark.slow
 def test_accounts_whose_liquidation_awaits_finality_are_no_backlog():
     network = fallen()
     conditions = watched(network)
@@ -95,6 +96,7 @@ def test_an_unhealthy_account_whose_award_was_voided_is_a_backlog():
     assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
 
 
+@pytest.mark.slow
 def test_an_account_that_a_half_execution_leaves_unhealthy_is_a_backlog():
     network = SlowNetwork(FINAL_S)
     network.open_longs(20, at_risk=20)
@@ -110,6 +112,7 @@ def test_an_account_that_a_half_execution_leaves_unhealthy_is_a_backlog():
     assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
 
 
+@pytest.mark.slow
 def test_a_further_fall_shows_the_accounts_that_wait_for_finality():
     network = fallen()
     conditions = watched(network)

@@ -48,6 +48,7 @@ def page(tmp_path):
     return DashboardFixture(tmp_path)
 
 
+@pytest.mark.slow
 def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(page) -> None:
     assert kinds(page, 0) == set()
     here = page.peers
@@ -62,6 +63,7 @@ def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(page) -> None:
     assert codes(page.monitor.health().reasons) == ["no_final_view", "no_sealed_view"]
 
 
+@pytest.mark.slow
 def test_stuck_transactions_raise_an_alert_without_the_endpoints_key(page) -> None:
     page.parts.executor.stalls = lambda: {A: "https://rpc.example/v2/0123456789abcdef0123 refuses"}
     (alert,) = alerts(page.monitor)
@@ -69,6 +71,7 @@ def test_stuck_transactions_raise_an_alert_without_the_endpoints_key(page) -> No
     assert "0123456789abcdef" not in alert.cause
 
 
+@pytest.mark.slow
 def test_a_stolen_group_key_is_reported_until_it_is_replaced(page) -> None:
     newest = page.snapshots.newest
     assert newest is not None
@@ -92,6 +95,7 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(page) -> None:
         assert ("stolen" in codes(page.monitor.health().reasons)) is is_usable
 
 
+@pytest.mark.slow
 def test_a_revoked_key_fails_readiness_while_it_can_spend_bitcoins(monkeypatch, page) -> None:
     newest = page.snapshots.newest
     page.parts.network = replace(
@@ -106,6 +110,7 @@ def test_a_revoked_key_fails_readiness_while_it_can_spend_bitcoins(monkeypatch, 
         assert ("stolen" in codes(page.monitor.health().reasons)) is has_bitcoin
 
 
+@pytest.mark.slow
 def test_a_member_is_told_while_few_blocks_have_its_observation(page) -> None:
     for ppm, is_low in ((None, False), (900_000, False), (250_000, True), (900_000, True)):
         page.work.session.observation_share.ppm = ppm
@@ -126,12 +131,14 @@ def test_a_full_list_of_answers_raises_an_alert(page) -> None:
         assert kinds(page, 0) == expected
 
 
+@pytest.mark.slow
 def test_answers_that_wait_for_room_in_a_report_raise_an_alert(page) -> None:
     for left_out, expected in ((3, {"answers_full"}), (0, set())):
         page.work.last_report = ChosenReport(b"", left_out)
         assert kinds(page, 0) == expected
 
 
+@pytest.mark.slow
 def test_a_difference_between_the_margin_engines_raises_an_alert(page) -> None:
     page.env.snapshot.book.columns.values[:] += 1
     assert kinds(page, 0) == set()
@@ -140,6 +147,7 @@ def test_a_difference_between_the_margin_engines_raises_an_alert(page) -> None:
     assert not page.monitor.health().reasons
 
 
+@pytest.mark.slow
 def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(page) -> None:
     assert kinds(page, 0) == set()
     page.now += CATCH_UP_S
@@ -151,6 +159,7 @@ def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(page) -> None:
     assert kinds(page, 1) == {"seal_gap"}
 
 
+@pytest.mark.slow
 def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(page) -> None:
     page.work.auction.recent, page.work.auction.missed_at = [False, True] * 5, page.now
     page.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
@@ -160,6 +169,7 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(page) -> None:
     assert causes["barred"].endswith("until 1970-01-02 00:00:00 UTC")
 
 
+@pytest.mark.slow
 def test_the_alert_on_missed_bids_ends_without_a_later_bid(page) -> None:
     page.work.auction.recent = [False] * 10
     for age_s, expected in ((MISSED_BID_S - 1, {"uncertified"}), (MISSED_BID_S, set())):
@@ -167,6 +177,7 @@ def test_the_alert_on_missed_bids_ends_without_a_later_bid(page) -> None:
         assert {alert.kind for alert in alerts(page.monitor)} == expected
 
 
+@pytest.mark.slow
 def test_a_lag_behind_the_cut_is_shown_everywhere(page) -> None:
     chain, watcher = next(iter(page.parts.watchers.items()))
     watcher.behind = lag = "60 blocks (40 s) behind the agreed cut"
@@ -180,6 +191,7 @@ def test_a_lag_behind_the_cut_is_shown_everywhere(page) -> None:
     assert page.dashboard.sections(page.now)["network"]["chains"][0]["standing"] == "behind"
 
 
+@pytest.mark.slow
 def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(page) -> None:
     chain, watcher = next(iter(page.parts.watchers.items()))
     reasons, watcher.waiting = page.monitor.health().reasons, "block 7 waits"
@@ -188,6 +200,7 @@ def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(page) -> None:
     assert kinds(page, 0) == set()
 
 
+@pytest.mark.slow
 def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> None:
     page, missing = DashboardFixture(tmp_path), {2: "member 2 does not vote"}
     page.work.session.missing_votes = missing.copy
@@ -200,6 +213,7 @@ def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> Non
     assert halted.cause.endswith(f"; {missing[2]}; {missing[3]}")
 
 
+@pytest.mark.slow
 def test_a_vault_that_holds_too_little_raises_an_alert(page) -> None:
     cause = "chain 1: the vault holds 4 of 0xaa, accounts 5"
     page.work.risk.conservation.conditions = lambda: [bad("conservation", "", cause)]
@@ -217,6 +231,7 @@ def test_a_phase_before_the_first_epoch_is_its_own_code(phase: str, page) -> Non
     assert kinds(page, 0) == {"starting"}
 
 
+@pytest.mark.slow
 def test_a_release_that_is_older_than_the_networks_is_not_ready(page) -> None:
     page.work.state.outdated = OutdatedError(RULE_SET + 1)
     assert codes(page.monitor.health().reasons) == ["outdated"]
@@ -225,6 +240,7 @@ def test_a_release_that_is_older_than_the_networks_is_not_ready(page) -> None:
     assert codes(page.monitor.health().reasons) == ["outdated"]
 
 
+@pytest.mark.slow
 def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum(page):
     seen = page.work.state.application.rule_sets
     seen.note(1, 0)
@@ -246,6 +262,7 @@ def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum
     assert not alerts(page.monitor)
 
 
+@pytest.mark.slow
 def test_a_member_that_must_not_vote_is_not_ready_and_says_so(page) -> None:
     page.work.session.last_error = "another keeper runs with the same keys"
     assert codes(page.monitor.health().reasons) == ["held_back"]
@@ -268,6 +285,7 @@ def test_a_restarted_keeper_names_its_last_seal_and_the_doctor_tells_it_from_a_h
     assert [finding.grade for finding in check_status(status)] == [grade]
 
 
+@pytest.mark.slow
 def test_a_tripped_breaker_is_a_note_with_its_cause(page) -> None:
     trip = Mock(rule=TripRule.ORACLE, scope=bytes(32))
     page.status.tripped_breakers = lambda: (trip,)
@@ -276,6 +294,7 @@ def test_a_tripped_breaker_is_a_note_with_its_cause(page) -> None:
     assert dict(health.notes)["breaker"].endswith(DESCRIPTIONS[TripRule.ORACLE])
 
 
+@pytest.mark.slow
 async def test_slow_endpoints_are_reported_until_they_are_clearly_faster(tmp_path, autojump_clock):
     page, word = DashboardFixture(tmp_path), "0x" + "11" * 32
     block = dict.fromkeys(("hash", "parentHash", "stateRoot", "receiptsRoot"), word)
@@ -298,6 +317,7 @@ async def test_slow_endpoints_are_reported_until_they_are_clearly_faster(tmp_pat
         assert ("slow_endpoints" in kinds(page, 0)) is is_slow
 
 
+@pytest.mark.slow
 def test_a_halt_names_unreachable_members_and_advises_the_command_after_a_lost_log(page) -> None:
     page.parts.p2p.peers = list
     kinds(page, 0)
@@ -309,6 +329,7 @@ def test_a_halt_names_unreachable_members_and_advises_the_command_after_a_lost_l
         assert ("committee resume" in repr(halted)) is bool(lost_logs)
 
 
+@pytest.mark.slow
 def test_a_member_that_cannot_sign_counts_as_absent_under_its_own_cause(tmp_path: Path) -> None:
     page, cause = DashboardFixture(tmp_path), "member 1 cannot sign: its shares are invalid"
     page.epochs.shares = SimpleNamespace(unable_to_sign=lambda: {1: cause})

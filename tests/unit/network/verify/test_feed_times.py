@@ -14,6 +14,7 @@ from tests.support.releases.released_contracts import sample_code
 FEED, PHASE = b"\2" * 20, 3 << 64
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("delays_s", "is_local", "fails"),
     [

@@ -90,6 +90,7 @@ def test_a_suggested_command_parses(command):
         parse(line)
 
 
+@pytest.mark.slow
 def test_the_search_finds_each_form_of_suggestion():
     assert {
         "keeper doctor",

@@ -86,6 +86,7 @@ def shown(request, monkeypatch):
         yield notify
 
 
+@pytest.mark.slow
 def test_a_quoted_error_arrives_whole_as_text(shown):
     for error in ERRORS:
         assert shown(error).split() == error.split()

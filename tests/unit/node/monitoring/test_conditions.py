@@ -179,6 +179,7 @@ async def test_a_node_that_has_read_nothing_is_green_nowhere(
         assert {"signer", "disk", "unwritten", "unmined", "clock", "notify", "slow"} <= checked
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["standalone", "member"])
 async def test_a_keeper_that_cannot_pay_for_liquidations_is_not_ready(
     node, tmp_path, monkeypatch, autojump_clock

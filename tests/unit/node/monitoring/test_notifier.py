@@ -80,6 +80,7 @@ async def test_a_failing_receiver_neither_delays_nor_duplicates_messages_to_othe
     assert "dead did not accept" in alerts(sender)[0].cause
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failure", "outage_s", "late_s"),
     [(MessageOutcome.FAILED, outage_s, 16) for outage_s in (20, 80, 400, 1_300)]

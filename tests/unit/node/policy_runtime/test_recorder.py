@@ -80,6 +80,7 @@ async def test_a_folder_that_cannot_be_made_costs_the_record_only(tmp_path: Path
     assert lost(metrics) == 2, "the folder, and the entry"
 
 
+@pytest.mark.slow
 async def test_a_slow_disk_loses_entries_and_the_next_view_includes_its_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

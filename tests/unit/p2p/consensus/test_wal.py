@@ -163,6 +163,7 @@ def test_evidence_per_member_is_bounded(log: Callable[[], VoteLog]) -> None:
     assert stored == [*((1, view) for view in range(1, MAX_EVIDENCE_PER_MEMBER + 1)), (2, 40)]
 
 
+@pytest.mark.slow
 def test_the_final_chain_is_served_from_the_log(log: Callable[[], VoteLog]) -> None:
     cluster = Cluster(4, 3, faults=NetworkFaults(calm_at=1.0)).run(5.0)
     keeper = cluster.keepers[0]

@@ -126,6 +126,7 @@ def definitions_in(pattern: str = "*.py") -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_every_name_that_the_analysis_relies_on_exists() -> None:
     """The analysis matches names, so a rename would otherwise disable a part of it."""
     functions = SECRET_FUNCTIONS | PUBLIC_RESULTS | (VARIABLE - BUILT_INS)
@@ -136,6 +137,7 @@ def test_every_name_that_the_analysis_relies_on_exists() -> None:
     assert [(file, name) for file, name in DECLASSIFY if name not in definitions_in(file)] == []
 
 
+@pytest.mark.slow
 def test_every_function_that_returns_a_secret_is_a_source() -> None:
     returning_secrets = {
         node.name

@@ -106,6 +106,7 @@ REQUESTS: dict[str, tuple[Callable[[SignRequest], SignRequest], Reason | None]] 
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", sorted(REQUESTS))
 def test_a_changed_request_names_the_coordinator_and_gets_no_share(field: str) -> None:
     change, reason = REQUESTS[field]

@@ -171,6 +171,7 @@ async def test_a_keeper_whose_streams_keep_failing_is_named_once(autojump_clock)
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whose", [0, 1])
 async def test_gossip_continues_both_ways_after_a_stream_ends(autojump_clock, whose: int) -> None:
     async with pair() as nodes:

@@ -92,6 +92,7 @@ def test_a_negative_amount_may_have_a_thousands_separator(tmp_path: Path) -> Non
     assert held_in(tmp_path / "it") == [("alice", ETH, PERP, -1_234 * COIN, 2_406_608_500_000)]
 
 
+@pytest.mark.slow
 def test_the_decimal_mark_that_is_named_holds_for_accounts_too(tmp_path: Path) -> None:
     (tmp_path / "it.csv").write_text("asset;kind;amount\nETH;deposit;1,500\n")
     for decimal, size in (("comma", 15 * COIN // 10), ("point", 1_500 * COIN)):

@@ -143,6 +143,7 @@ def test_columnar_files_have_limits(tmp_path, monkeypatch, name, module, limit, 
         series_of(tmp_path, FORMATS[name])
 
 
+@pytest.mark.slow
 def test_a_long_repeated_text_in_parquet_is_not_expanded(tmp_path):
     rows = 8_192  # 8 GiB if every row had its own copy
     columns = {

@@ -44,6 +44,7 @@ def told(entries, tmp_path):
     return " ".join(text.split()), json.loads(facts)["awards"][0]["own_bid"], logged, task.lost
 
 
+@pytest.mark.slow
 def test_a_scaled_bid_can_cost_more_than_the_policy_asked_for(tmp_path):
     entries = auction(asked=8, rival=4)
     text, facts, logged, _ = told(entries, tmp_path)
@@ -73,6 +74,7 @@ def test_a_bid_that_outgrows_its_bond_is_outbid_only_by_a_higher_one(tmp_path, r
         assert ("Another keeper bid more" in shown) == (cause == "outbid")
 
 
+@pytest.mark.slow
 def test_a_bid_that_the_node_lowers_names_the_free_bond(tmp_path):
     def act_on(task):
         return Act(task, 110 * USD, Wide(1), 1, "")

@@ -102,6 +102,7 @@ def test_a_policy_file_imports_its_neighbours_relatively(tmp_path: Path) -> None
         describe(target)
 
 
+@pytest.mark.slow
 def test_a_projects_folder_does_not_hide_its_installed_module(tmp_path, monkeypatch):
     scaffold.write(tmp_path, "squeeze", Kind.LIQUIDATION)
     file = tmp_path / "squeeze" / "squeeze.py"

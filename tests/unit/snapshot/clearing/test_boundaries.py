@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from keeper.snapshot.clearing import backoff, conservation, readings
 from keeper.snapshot.decisions import DecisionRule
 from tests.support.models.clearing import (
@@ -68,6 +70,7 @@ def test_a_pools_credit_stays_covered_until_it_expires_or_is_replaced(env):
     assert env.wealth(HOUSE) >= limit
 
 
+@pytest.mark.slow
 def test_an_account_with_a_position_lends_only_its_free_collateral(env):
     opened(env, ALICE, 1_000, 1)
     for dollars in (950, 700):

@@ -43,6 +43,7 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
     assert env.close(ALICE, chain=B) == -2_000 * USD
 
 
+@pytest.mark.slow
 def test_a_loss_is_paid_with_what_other_venues_owe_the_loser(env) -> None:
     hedged(env)
     env.run(24, PAYMENTS)  # A's pool is still empty, so Alice's gain is not paid
@@ -56,6 +57,7 @@ def test_a_loss_is_paid_with_what_other_venues_owe_the_loser(env) -> None:
     assert env.wealth(HOUSE_B) == 2_000 * USD
 
 
+@pytest.mark.slow
 def test_a_gain_that_is_on_its_way_is_waited_for(env) -> None:
     env.deposit(HOUSE_A, B, 10_000 * USD)  # a well-funded pool, in the other vault
     hedged(env)

@@ -13,6 +13,7 @@ def shares_of(env):
     return decode(env.snapshot.state.rules["transfer"]).pool_shares[B]
 
 
+@pytest.mark.slow
 def test_shares_are_priced_when_the_lenders_knowledge_is_final(env):
     for account, amount in ((HOUSE, 100_000), (ALICE, 30_000), (LENA, 100_000)):
         env.deposit(account, A, amount * USD)
@@ -34,6 +35,7 @@ def test_shares_are_priced_when_the_lenders_knowledge_is_final(env):
     assert abs(200_000 * shares.lenders[LENA].shares // shares.total - 100_000) <= 1
 
 
+@pytest.mark.slow
 def test_a_request_to_leave_waits_behind_the_loan_that_it_follows(env):
     env.deposit(LENA, A, 1_000 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)

@@ -84,6 +84,7 @@ def test_many_small_accounts_are_omitted_until_they_hold_more(extra, omitted, en
     assert env.view().legs == legs
 
 
+@pytest.mark.slow
 def test_an_omitted_account_withdraws_unless_it_has_credit(env):
     env.deposit(BOB, A, 200 * USD)
     env.request_credit(BOB, USD)
@@ -108,6 +109,7 @@ def test_an_omitted_account_keeps_its_backoff_until_it_is_paid(env):
     assert not backoff.decode(env.view().state.rules["release"])
 
 
+@pytest.mark.slow
 def test_omitted_accounts_leave_release_slots_to_the_others(env):
     for account in add_small(env, MAX_SMALL + SMALL_SLOTS):
         env.request_withdraw(account, A, USD)

@@ -87,6 +87,7 @@ def env():
     return lent_pool(6 * COIN)
 
 
+@pytest.mark.slow
 def test_the_first_lender_to_leave_takes_its_share_of_each_token(env):
     env.request_pool(LENA, part=ALL)
     env.run(30)
@@ -94,6 +95,7 @@ def test_the_first_lender_to_leave_takes_its_share_of_each_token(env):
     assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, abs=1e-4)
 
 
+@pytest.mark.slow
 def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool(env):
     for lender in (LENA, LEO):
         env.request_pool(lender, part=ALL)
@@ -102,6 +104,7 @@ def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool(env):
     assert held == [pytest.approx(mix, rel=1e-4) for mix in ((20_000, 4), (10_000, 2))]
 
 
+@pytest.mark.slow
 def test_a_little_weth_in_the_pool_causes_no_second_payment_and_no_warning():
     env = lent_pool(COIN // 100)
     assert warnings(env, LENA) == []
@@ -160,6 +163,7 @@ def test_the_pools_weth_raises_its_requirement_against_shorts_only():
     assert short == 2 * covers_in(env.snapshot.state.rules)[B].requirement
 
 
+@pytest.mark.slow
 def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
     env = lent_pool(15 * COIN)
     env.deposit(ALICE, A, 9_000 * USD)
@@ -272,6 +276,7 @@ def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(pri
     assert held_by(env, LEO) == pytest.approx((10_000, 2), rel=1e-4)
 
 
+@pytest.mark.slow
 def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens(env):
     env.request_pool(LENA, part=ALL)
     run_without_transfers(env, 20)
@@ -322,6 +327,7 @@ def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
     assert 0 <= covers_in(env.snapshot.state.rules)[B].value < USD
 
 
+@pytest.mark.slow
 def test_an_expired_share_of_weth_never_counts_as_dollars(env):
     env.request_pool(LENA, part=ALL)
     run_without_transfers(env, 20)
@@ -352,6 +358,7 @@ def without_weth_price(env):
     return env
 
 
+@pytest.mark.slow
 def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
     env = without_weth_price(lent_pool(6 * COIN))
     env.request_pool(LENA, part=ALL)
@@ -361,6 +368,7 @@ def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
     assert held_by(env, LENA) == pytest.approx((20_000, 4), rel=1e-4)
 
 
+@pytest.mark.slow
 def test_lenders_leave_a_pool_that_has_only_a_stale_token(env):
     env.deposit(HOUSE, A, -30_000 * USD)
     without_weth_price(env).request_pool(LENA, part=ALL)
@@ -368,6 +376,7 @@ def test_lenders_leave_a_pool_that_has_only_a_stale_token(env):
     assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, rel=1e-4)
 
 
+@pytest.mark.slow
 def test_no_winner_is_paid_in_a_stale_token():
     env = without_weth_price(lent_pool(6 * COIN))
     env.chains[B].add_realised(ALICE, 35_000 * USD)

@@ -125,6 +125,7 @@ def test_loss_on_one_chain_is_paid_from_collateral_on_the_other(env) -> None:
     assert abs(after - before) <= before // 100
 
 
+@pytest.mark.slow
 def test_profit_is_paid_from_the_pools_balance(env) -> None:
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)

@@ -58,6 +58,7 @@ def test_dust_does_not_keep_a_bad_debt_open(dust):
     assert env.balance(BOB, A) < 500_000 * USD
 
 
+@pytest.mark.slow
 def test_a_position_that_is_worth_liquidating_still_postpones_the_write_off():
     env = bankrupt(other_position=UNIT // 30)  # 1,333 dollars
     env.deposit(INSURANCE, A, 10_000 * USD)

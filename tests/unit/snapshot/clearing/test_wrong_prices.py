@@ -35,6 +35,7 @@ def restore_price(env, market):
     env.elapse(301)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_realised", [False, True])
 @pytest.mark.parametrize(("pool", "grants"), [(100, False), (2_000, True)])
 def test_a_gain_secures_credit_only_if_its_pool_can_pay(env, pool, grants, is_realised):
@@ -48,6 +49,7 @@ def test_a_gain_secures_credit_only_if_its_pool_can_pay(env, pool, grants, is_re
     assert (ALICE in [account for account, *_ in decided(env, "Credit")]) is grants
 
 
+@pytest.mark.slow
 def test_a_lender_gets_no_shares_at_a_disputed_price():
     env = ClearingEnv(rules=(BreakerRule(), TransferRule()))
     for account in (HOUSE, ALICE, LENA):

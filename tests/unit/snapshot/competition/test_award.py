@@ -215,6 +215,7 @@ def test_two_commitments_for_one_view_exclude_and_cost(env) -> None:
     assert fields(penalty)[1] == K[0]
 
 
+@pytest.mark.slow
 def test_a_penalty_is_repeated_until_it_is_relayed(env) -> None:
     """Its first view may have no finality votes, which the contract requires."""
     vector = env.commit(K[0], {SUBJECT: 7 * USD})

@@ -70,6 +70,7 @@ def test_a_premium_in_another_asset_is_bid_in_dollars_and_paid_in_that_asset(env
     assert env.guarded({K0: 2 * USD, K1: USD // 2}, **terms).premium == 75 * 10**13
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("signed", "charged"), [(0, 10), (150, 150), (10**9, 200)])
 def test_the_penalty_lies_between_the_smallest_lock_and_the_chains_cap(env, signed, charged):
     duty = env.guarded({K0: 0}, penalty=env.wei(signed * USD), budget=500 * USD)
@@ -212,6 +213,7 @@ def test_an_owner_that_requests_and_cancels_gets_no_penalty(env):
     assert (penalties(env), outcomes(env)) == ([], [DutyOutcome.SERVED])
 
 
+@pytest.mark.slow
 def test_owners_gain_at_most_the_chains_cap_from_one_window(env):
     orders = [env.guarded({K0: 0}).order for _ in range(5)]
     for order in orders[:4]:
@@ -225,6 +227,7 @@ def test_owners_gain_at_most_the_chains_cap_from_one_window(env):
     assert penalties(env)[8:] == [(K0, env.wei(PENALTY), USER)]
 
 
+@pytest.mark.slow
 def test_owners_missed_in_different_views_of_one_window_share_pro_rata(env):
     orders = [env.guarded({K0: 0}, penalty=env.wei(usd * USD)).order for usd in (200, 100, 100)]
     for order in orders:
@@ -248,6 +251,7 @@ def test_a_penalty_waits_for_another_request_but_the_next_duty_does_not(env):
     assert (penalties(env), env.standby.misses) == ([(K0, env.wei(PENALTY), USER)], ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("views_during", [False, True])
 def test_a_halt_of_the_loans_chain_excuses_only_the_requests_that_it_overlaps(env, views_during):
     env.wait(3_600)
@@ -324,6 +328,7 @@ def test_renewals_leave_no_gap_and_premiums_are_claimed_together(env):
     assert made(env, "StandbyClaim") == [(order, payee(K0), 0, usd * USD) for usd in (12, 24)]
 
 
+@pytest.mark.slow
 def test_a_miss_ends_the_waiting_renewal_so_that_a_new_duty_starts_at_once(env):
     order = env.guarded({K0: 0}).order
     renew(env, order, K1)
@@ -421,6 +426,7 @@ def test_a_duty_that_the_last_committee_listed_can_be_won_in_the_next_epoch(env)
     assert env.standby.roster.of(order)
 
 
+@pytest.mark.slow
 def test_larger_fills_hold_up_neither_a_smaller_one_nor_premiums(env):
     served = env.guarded({K0: 0}).order
     env.wait(DUTY_S // 2)

@@ -66,6 +66,7 @@ def test_an_award_stays_valid_while_its_key_is(env) -> None:
     assert env.competition.awards == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("later_s", "is_charged"), [(0, False), (20, True)])
 def test_only_a_turn_near_the_change_is_excused(monkeypatch, later_s, is_charged):
     monkeypatch.setattr(handover, "HANDOVER_S", 5)  # the award must still be open

@@ -76,6 +76,7 @@ def test_the_winner_delivers_and_the_user_receives_the_rebate_once(older):
     assert older.orders.locks() == {}
 
 
+@pytest.mark.slow
 def test_a_winner_that_does_not_deliver_loses_its_lock_and_the_next_rank_steps_in(older):
     order = older.awarded(BIDS)
     lock = older.orders.awards[0].lock
@@ -99,6 +100,7 @@ def test_after_the_last_rank_the_order_is_auctioned_again_and_the_winner_ranks_b
     assert [rank.keeper for rank in env.orders.awards[0].ranks] == [K1, K2, K0]
 
 
+@pytest.mark.slow
 def test_a_fill_by_an_outsider_ends_the_award_without_rebate_or_penalty(older):
     order = older.awarded(BIDS)
     older.fill(order, OUTSIDER)
@@ -283,6 +285,7 @@ def test_a_winner_is_excused_if_the_destination_halted(env):
     assert (env.made("Penalty"), env.orders.awards[0].keeper) == ([], K1)
 
 
+@pytest.mark.slow
 def test_a_winner_is_excused_if_the_committee_changes(env):
     env.awarded(BIDS)
     env.hand_over({})

@@ -382,6 +382,7 @@ def test_a_small_answer_does_not_overtake_a_more_urgent_one_that_must_wait(monke
     assert list(report(recent, *unhealthy).facts) == [key(TRADES)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_without_a_reorg_no_new_log_cut_or_flood_withholds_confirmation(monkeypatch, seed):
     rng = random.Random(seed)

@@ -107,6 +107,7 @@ def test_a_fact_outlasts_its_support_by_20_seconds(votes, later):
     assert [net.vote(TRADES, votes, wait) for wait in (1, DOUBT_S - 1, 1)] == [NEW, NEW, later]
 
 
+@pytest.mark.slow
 def test_a_flood_of_answers_is_reported_once_and_the_largest_accounts_get_the_places(monkeypatch):
     for module in (
         "snapshot.reports.agreement",

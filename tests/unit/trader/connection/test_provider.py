@@ -133,6 +133,7 @@ def test_the_traders_client_keeps_a_log_range_that_the_provider_accepts():
         assert (poll(), len(refused)) == ([], learnt)
 
 
+@pytest.mark.slow
 def test_a_minutes_wait_for_a_replacement_takes_few_calls_and_rereads_empty_blocks(monkeypatch):
     pauses, calls = [], []
 

@@ -43,6 +43,7 @@ def listed(env, age_s, closed=(), block_time=NOW):
     return [call.subject for call in wind_downs.calls(head)]
 
 
+@pytest.mark.slow
 def test_only_the_age_of_the_venues_own_feed_decides():
     env = with_positions([1])
     assert not env.snapshot.state.prices[ETH].stale
@@ -50,12 +51,14 @@ def test_only_the_age_of_the_venues_own_feed_decides():
     assert listed(env, FEED_RETIRED_S) == [trader(1)]
 
 
+@pytest.mark.slow
 def test_a_feed_without_an_answer_is_listed_once_the_feeds_have_been_read():
     env = with_positions([1])
     assert listed(env, None) == [trader(1)]
     assert listed(env, None, block_time=0) == []
 
 
+@pytest.mark.slow
 def test_each_closed_position_makes_room_for_the_next_largest():
     env = with_positions(range(1, MAX_LISTED + 4))
     first = listed(env, FEED_RETIRED_S)

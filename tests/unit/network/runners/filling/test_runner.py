@@ -166,6 +166,7 @@ async def test_a_keeper_that_is_not_live_does_not_bid():
         assert await node.view() == []
 
 
+@pytest.mark.slow
 async def test_the_second_rank_waits_for_its_turn(node):
     node.env.awarded({RIVAL: 9 * USD, ME: USD})
     while node.env.orders.awards[0].keeper == RIVAL:

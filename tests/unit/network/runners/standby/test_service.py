@@ -81,6 +81,7 @@ async def test_the_dashboard_the_gauges_and_the_command_show_the_same_inventory(
     assert "$30,000.00 available, $10,000.00 required" in str(list(rows({"standby": status})))
 
 
+@pytest.mark.slow
 async def test_a_request_ends_a_long_pause_from_before_the_duty(autojump_clock, rig):
     order = rig.listed()
     rig.price, rig.refusal = CRASH, "standby: insolvent"
@@ -155,6 +156,7 @@ async def test_a_keeper_that_could_not_fill_is_not_ready_until_it_could(
         assert not rig.problems()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "value"), [("is_down", True), ("stale", "the endpoint lags")])
 async def test_a_dutys_row_is_green_only_with_a_recent_reading(autojump_clock, name, value):
     rig = Rig()
@@ -192,6 +194,7 @@ async def test_a_restart_without_a_committee_is_not_ready_until_the_locks_are_re
     assert [one for one, _ in rig.sent] == [order]
 
 
+@pytest.mark.slow
 async def test_thirty_duties_in_one_crash_are_filled_once_from_an_exact_inventory(autojump_clock):
     rig, terms = Rig(), {"budget": 2_500 * USD}
     orders = [rig.env.lock(borrower=at.to_bytes(20), **terms) for at in range(30)]
@@ -210,6 +213,7 @@ async def test_thirty_duties_in_one_crash_are_filled_once_from_an_exact_inventor
     assert sorted(rig.sent) == [(order, terms["budget"]) for order in sorted(orders)]
 
 
+@pytest.mark.slow
 async def test_a_refused_fill_is_reported_with_its_cause_and_is_tried_again(autojump_clock):
     rig = Rig()
     rig.duty(rig.me)
@@ -293,6 +297,7 @@ async def test_a_vault_is_no_longer_accepted_once_the_policys_settings_change(au
     assert [one for one, _ in rig.sent] == [own]
 
 
+@pytest.mark.slow
 async def test_a_premium_and_a_penalty_are_counted_once(autojump_clock):
     rig = Rig()
     served, missed = rig.duty(rig.me), rig.duty(rig.me)
@@ -335,6 +340,7 @@ async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_clo
         assert not rig.reads
 
 
+@pytest.mark.slow
 async def test_shares_are_collected_soon_even_if_the_first_checks_fail(autojump_clock):
     rig = Rig()
     order = rig.duty(rig.me, token=b"s" * 20)
@@ -433,6 +439,7 @@ def three_duties(monkeypatch):
     return rig
 
 
+@pytest.mark.slow
 async def test_a_keeper_is_not_ready_while_its_endpoints_stay_too_slow(
     autojump_clock, three_duties
 ):
@@ -470,6 +477,7 @@ async def test_a_keeper_over_its_cap_renews_although_a_view_lists_few_renewals(
         assert len(await round_()) == len(rig.env.standby.tasks) == 1
 
 
+@pytest.mark.slow
 async def test_a_small_duty_lapses_for_a_better_order(autojump_clock, monkeypatch):
     monkeypatch.setattr("keeper.network.runners.standby.capacity.MAX_IN_FLIGHT", 2)
     rig = Rig(policy=True)
@@ -503,6 +511,7 @@ async def test_an_order_with_a_short_window_must_outweigh_all_duties_that_it_dis
         assert len(await round_()) == renewed
 
 
+@pytest.mark.slow
 async def test_a_keeper_renews_what_its_inventory_covers_although_a_view_lists_few_renewals(
     autojump_clock, three_duties, monkeypatch
 ):
@@ -561,6 +570,7 @@ async def test_routing_sees_a_bid_that_may_still_win(autojump_clock):
         assert [(row.order, row.held) for row in routing.duties()] == [(order, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("latency_s", "left", "bids"), [(1, BUDGET, 1), (1, 0, 0), (60, 0, 0)])
 async def test_a_bid_needs_a_recent_balance(autojump_clock, latency_s, left, bids, rig):
     round_, _, _ = duty_bidder(rig)
@@ -610,6 +620,7 @@ async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_cra
         assert not rig.problems()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spare_fills", [0, 1])
 async def test_fills_for_others_leave_a_dutys_gas_and_are_as_urgent(
     autojump_clock, spare_fills, rig
@@ -649,6 +660,7 @@ async def test_a_members_requests_leave_its_dutys_gas_at_the_current_fee(
     assert rig.sent == [(other, 0)] * spare_fills
 
 
+@pytest.mark.slow
 async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock, rig):
     rig.duty(rig.me)
     rig.duty(rig.me)
@@ -666,6 +678,7 @@ async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock, rig)
         assert "for 3 fills in a crash" in rig.notes()[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native_price", [3_000 * E8, E8 // 5])
 async def test_a_duty_is_filled_in_a_fee_spike_while_that_costs_less_than_a_miss(
     autojump_clock, native_price
@@ -721,6 +734,7 @@ async def test_the_first_inventory_is_approved_before_any_order_exists(autojump_
         assert rig.report.status()["inventory"][0]["available_uusd"] == BUDGET
 
 
+@pytest.mark.slow
 async def test_a_fill_for_another_order_leaves_the_inventory_of_an_open_bid(autojump_clock, rig):
     rig.inventory, (round_, bidder, _) = BUDGET, duty_bidder(rig)
     rig.env.lock(borrower=b"b" * 20)
@@ -763,6 +777,7 @@ async def test_a_policy_that_bids_for_everything_commits_only_the_inventory(auto
         assert "needs 10,000 USDC, and 0 are not reserved" in rig.notes()[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fee_ppm", "fills"), [(0, 0), (999, 0), (3_000, 1)])
 async def test_before_its_duty_begins_a_keeper_fills_only_at_a_profit(
     autojump_clock, fee_ppm, fills, rig
@@ -785,6 +800,7 @@ async def test_a_network_without_a_market_for_the_native_token_gets_bids(autojum
         assert len(await round_()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("terms", "reason"),
     [
@@ -806,6 +822,7 @@ async def test_a_keeper_says_why_it_does_not_bid_until_the_order_has_a_keeper(
         assert not rig.notes()
 
 
+@pytest.mark.slow
 def test_the_route_lists_all_orders_of_a_dutys_account_and_each_keepers_free_bond():
     rig = Rig()
     rig.env.bond(rig.me, rig.env.wei(5 * BUDGET))

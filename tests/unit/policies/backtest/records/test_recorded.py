@@ -99,6 +99,7 @@ async def test_an_older_award_without_bids_is_won_only_if_the_keeper_won_it(
     assert (result.would_win, result.undecided) == (winner == ME, winner == RIVAL)
 
 
+@pytest.mark.slow
 async def test_a_shadow_does_not_report_a_tie_in_an_older_record_as_won(tmp_path: Path) -> None:
     view = market_view(1, accounts=1)
     (act,) = ours(view)
@@ -108,6 +109,7 @@ async def test_a_shadow_does_not_report_a_tie_in_an_older_record_as_won(tmp_path
     assert "the order of ties" in result.lacks[0]
 
 
+@pytest.mark.slow
 async def test_a_reserve_is_paid_at_least_and_never_undercut(tmp_path: Path) -> None:
     view = market_view(1, accounts=1)
     (act,) = ours(view)
@@ -118,6 +120,7 @@ async def test_a_reserve_is_paid_at_least_and_never_undercut(tmp_path: Path) -> 
     assert (score.executed, score.lost) == (0, 1)
 
 
+@pytest.mark.slow
 async def test_on_a_venue_the_first_act_counts_and_costs_no_price(tmp_path: Path) -> None:
     view = market_view(1, accounts=2)
     path = written(
@@ -140,6 +143,7 @@ def test_only_an_external_venue_needs_the_steps_of_an_act(desk: str, refused: in
     assert (ledger.score.refused, len(ledger.bid_on)) == (refused, 1 - refused)
 
 
+@pytest.mark.slow
 async def test_a_shadow_looks_at_the_networks_tasks_and_not_at_other_venues(tmp_path: Path) -> None:
     view, other = market_view(1, accounts=1), market_view(1, accounts=2)
     (act,) = ours(view)
@@ -222,6 +226,7 @@ def test_a_damaged_record_is_set_aside_and_kept(tmp_path: Path) -> None:
     ] == [9]
 
 
+@pytest.mark.slow
 async def test_a_shadow_uses_its_own_state_and_not_the_recorded_one(tmp_path: Path) -> None:
     view = market_view(1, accounts=1)
     (task,) = view.tasks
@@ -375,6 +380,7 @@ async def test_a_backtest_on_a_record_says_what_the_keepers_wins_really_earned(t
     assert "predicted to earn 2.00 USD, and earned 9.00" in score.caveats[-1]
 
 
+@pytest.mark.slow
 async def test_a_record_without_views_of_orders_is_refused_with_the_remedy(tmp_path):
     auction = AuctionRecord(b"a", b"o" * 32, 3, 0, (RIVAL,), 5, desk=ORDERS)
     path = written(tmp_path / "a.fkrec", Viewed(market_view(1, accounts=1)), auction)

@@ -140,6 +140,7 @@ def test_transfers_stay_within_the_limits(run):
     assert outcomes(score) == [simulator.FILLED]
 
 
+@pytest.mark.slow
 def test_a_policy_that_cannot_use_the_bridge_says_why(run):
     (caveat,) = run(Routing, order(0, 45_000), order(600, 20_000)).caveats
     assert "max_security = 3" in caveat
@@ -184,6 +185,7 @@ def test_the_highest_rebate_wins_and_pays_the_second_highest(run):
     assert auctions.MIN_INPUT == MIN_INPUT_UUSD
 
 
+@pytest.mark.slow
 def test_a_rival_takes_an_order_for_which_funds_are_still_moving(run):
     first, second = order(0, 40_000), order(60, 30_000)
     assert outcomes(run(ForOrders, first, second))[1] == simulator.FILLED

@@ -175,6 +175,7 @@ def test_with_a_bond_only_named_rivals_are_simulated(crash, options, policies_ag
     assert (UNLIMITED_BOND in report["limits"]) == ("unlimited" in options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -51,6 +51,7 @@ def backtest(record, asked, fixed, bond, rival):
     return bid.won, bid.counted, bid.price
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prices", [(1_820, 1_800), (1_800, 1_820), (1_820, 1_820)])
 @pytest.mark.parametrize(
     ("asked", "fixed", "bond", "rival"),

@@ -77,6 +77,7 @@ def test_the_rate_rises_slowly_up_to_the_kink_and_steeply_above_it():
     assert list(rates) == [0, 60_000, 120_000, 360_000, 600_000]
 
 
+@pytest.mark.slow
 def test_each_part_of_a_period_costs_the_rate_of_its_time():
     env = fully_used()
     env.deposit(HOUSE, A, 17_778 * USD)
@@ -88,6 +89,7 @@ def test_each_part_of_a_period_costs_the_rate_of_its_time():
     assert env.balance(HOUSE, A) == 27_778 * USD + paid(env)
 
 
+@pytest.mark.slow
 def test_a_collection_charges_few_accounts_at_a_time_and_each_once_despite_restarts(monkeypatch):
     monkeypatch.setattr(borrowing, "MAX_CHARGED", 2)
     env, accounts = fully_used(), [trader(number) for number in range(1, 7)]
@@ -163,6 +165,7 @@ def test_the_parameters_need_possible_values(name, value):
         Parameters.decode(raw)
 
 
+@pytest.mark.slow
 def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once(env):
     env.bond_members()
     env.deposit(HOUSE, A, 10_000 * USD)

@@ -40,6 +40,7 @@ def lenders(env: ClearingEnv) -> set[bytes]:
     return set(decode(env.snapshot.state.rules["transfer"]).pool_shares[B].lenders)
 
 
+@pytest.mark.slow
 def test_a_lender_gets_back_what_it_lent_to_the_unit(env) -> None:
     env.deposit(HOUSE, A, 3_000 * USD + 7)
     env.deposit(LENA, A, 1_000 * USD)
@@ -53,6 +54,7 @@ def test_a_lender_gets_back_what_it_lent_to_the_unit(env) -> None:
     assert lenders(env) == set()
 
 
+@pytest.mark.slow
 def test_lenders_share_the_gains_and_losses_of_the_pool(env) -> None:
     env.deposit(LENA, A, 3_000 * USD)
     env.deposit(LEO, A, 1_000 * USD)
@@ -74,6 +76,7 @@ def test_lenders_share_the_gains_and_losses_of_the_pool(env) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_request_waits_until_every_cut_has_passed_its_time(env) -> None:
     env.deposit(LENA, A, 1_000 * USD)
     env.run()
@@ -87,6 +90,7 @@ def test_a_request_waits_until_every_cut_has_passed_its_time(env) -> None:
     assert env.wealth(LENA) == 0
 
 
+@pytest.mark.slow
 def test_an_account_cannot_lend_more_than_its_free_funds(env) -> None:
     env.deposit(INSURANCE, A, 5_000 * USD)
     env.deposit(LENA, A, 1_000 * USD)
@@ -159,6 +163,7 @@ def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
     assert env.wealth(LENA) > least * USD, "her share of the priced assets"
 
 
+@pytest.mark.slow
 def test_lenders_get_no_share_of_the_pools_initial_funds(env) -> None:
     env.deposit(HOUSE, B, 9_000 * USD)
     lent(env, 1_000 * USD)
@@ -231,6 +236,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share(en
     assert env.wealth(LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
 
 
+@pytest.mark.slow
 def test_a_loan_request_is_served_only_once(env) -> None:
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=300 * USD)
@@ -240,6 +246,7 @@ def test_a_loan_request_is_served_only_once(env) -> None:
         env.bring(next(decision for decision in env.sealed if decision.kind == "Transfer"))
 
 
+@pytest.mark.slow
 def test_a_new_lender_gains_nothing_when_a_small_bad_debt_is_paid_after_all(env) -> None:
     for account in (LENA, LEO):
         env.deposit(account, A, 100_000 * USD)

@@ -145,6 +145,7 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limit
     assert [decision.fields[1] for _ in range(4) for decision in env.view().decisions] == limits
 
 
+@pytest.mark.slow
 def test_a_credit_that_expired_while_the_network_was_down_is_renewed(env) -> None:
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)

@@ -122,6 +122,7 @@ class Account:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS)
 def test_brute_force_cannot_restore_the_health_with_much_less(model):
     for seed in SEEDS:
@@ -212,6 +213,7 @@ def policy_bids(env: ClearingEnv, gas_price: int = 10**7) -> dict[bytes, int]:
     return {act.task: act.price for act in acts if isinstance(act, api.Act)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("thousands", "health"), [(1_000, 0.995), (1_000, 0.89), (1_000, 0.1), (20, 0.99), (3, 0.9)]
 )
@@ -228,6 +230,7 @@ def test_the_built_in_policy_closes_a_solvent_hedge_without_bad_debt(thousands, 
     assert after.equity > 0.4 * before.equity
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner_closes", [False, True])
 def test_the_side_without_an_award_keeps_the_rate_and_finds_bids(owner_closes):
     env = network_with([1_000, -1_000], 0.89)

@@ -81,6 +81,7 @@ def test_without_standing_bids_it_takes_a_round_of_its_own() -> None:
     assert len(bidders.view(prices)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fallen", [1_865, 1_860, 1_850, 1_820, 1_700])
 def test_the_real_task_is_never_smaller_so_its_bonus_covers_the_bid(fallen: int) -> None:
     env = near_env()

@@ -123,6 +123,7 @@ def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:
     assert uncapped.value // 3 < part.task.value <= uncapped.value // 2
 
 
+@pytest.mark.slow
 def test_a_task_that_only_an_idle_bond_covers_shrinks_until_a_bidder_can_win_it() -> None:
     env = fallen({LARGE: 40})
     env.view()
@@ -136,6 +137,7 @@ def test_a_task_that_only_an_idle_bond_covers_shrinks_until_a_bidder_can_win_it(
     assert whole.value // 4 < env.competition.awards[0].task.value <= whole.value // 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("members", "shrinks"), [(1, True), (2, False)])
 def test_a_task_keeps_its_size_while_more_than_f_members_hold_all_their_awards(members, shrinks):
     env = fallen({LARGE: 40, SMALL: 1, OTHER: 1})
@@ -173,6 +175,7 @@ def test_awarded_accounts_hide_no_smaller_one(monkeypatch):
     assert len({award.task.target.account for award in env.competition.awards}) == 4
 
 
+@pytest.mark.slow
 def test_blocked_hedges_hide_no_smaller_account():
     without_awards = replace(
         NETWORK.chain(A),
