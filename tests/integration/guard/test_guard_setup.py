@@ -87,6 +87,8 @@ async def test_loans_and_funds_are_found_although_a_chain_is_down(
             refusal = await keeper(*sign, "--funds", vault.address, "--total", "5000")
             assert "the orders are stored, but the account is not protected" in refusal
         orders = stored(tmp_path / "home")
+        # The vault is chosen only while the wallet does not cover the debt.
+        await usdc.tx("transfer", harness.deployer, 100_000 * USD, sender=owner)
         with serve(lambda *_: (503, {})) as url:  # a renewal still finds the earlier orders' vault
             monkeypatch.setattr(morpho_api, "MORPHO_API", url)
             monkeypatch.setattr("keeper.transactions.sessions.steps.PAUSES_S", ())
