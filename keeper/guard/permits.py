@@ -102,7 +102,8 @@ def permissions(store: GuardStore, mode: Mode, keeper: str) -> dict[bytes, Permi
     permits = store.permits() if mode is Mode.SHADOW else frozenset()
     found = {}
     for key in (guarded.key for guarded in store.guarded_accounts()):
-        own, is_whole = frozenset(signed.get(key, ())), loan_key(key) in permits
+        own = frozenset(signed.get(key, ()))
+        is_whole = loan_key(key) in permits
         permitted = own if is_whole or permits & own else frozenset()
         found[key] = Permission(own, permitted, is_whole, mode is Mode.SHADOW)
     return found

@@ -321,7 +321,8 @@ class GuardStore:
 
     def rescues(self) -> list[Rescue]:
         """Return all stored rescues, oldest first, without finished ones that are damaged."""
-        rescues, store = [], self._store
+        rescues = []
+        store = self._store
         for is_open, body in store.read("SELECT open, body FROM guard_rescue ORDER BY number"):
             with store.decoding() if is_open else store.skipping_damage():
                 rescues.append(store.decode(Rescue, body))

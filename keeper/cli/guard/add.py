@@ -283,7 +283,8 @@ async def add(
     sets_up = bool(copied or (plan and (plan.orders or (plan.kept and not plan.differences))))
     if sets_up:
         guard.validate_sends_orders(accounts)
-    own, failing = [], report.Failures()
+    own = []
+    failing = report.Failures()
     if keeper_funds:
         keeper_facts = await read_facts(guard, accounts, guard.address, keeper_funds)
         own = plan_keeper_orders(keeper_facts, keeper_funds, slippage)

@@ -95,7 +95,8 @@ async def explain_accounts(
     async def explain(guard: Guard) -> tuple[list[Rows], Failures]:
         await review_once(context, guard, accounts)
         statuses = [as_reported(read_status(guard, account), reported) for account in accounts]
-        address, live = guard.venues.funding_address, guard.live
+        address = guard.venues.funding_address
+        live = guard.live
         failing = {
             f"at {one.venue_name}, {one.protection.reason}": remedy_of(one, address, live=live)
             for one in filter(_cannot_rescue, statuses)

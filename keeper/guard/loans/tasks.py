@@ -39,7 +39,8 @@ class RescueTasks:
         permits: Callable[[], Container[bytes]],
     ) -> None:
         self._executor, self._balances, self._role = executor, balances, role
-        self._clock, self._permits = balances.clock, permits
+        self._clock = balances.clock
+        self._permits = permits
         self._began: dict[bytes, StoredTime] = {}
 
     def executor_for(self, rescue: Rescue) -> Executor:

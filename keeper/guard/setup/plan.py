@@ -338,7 +338,8 @@ class OrderPlanner:
         return self.options.total or daily * (1 if self._allows_whole_debt() else TOTAL_DAYS)
 
     def _limits(self, asset: TokenPosition, fee_fixed: int, fee_ppm: int) -> OrderLimits:
-        daily, position = self.account.settings.daily_limit, self.position
+        daily = self.account.settings.daily_limit
+        position = self.position
         if position and self._allows_whole_debt():
             # An order counts tokens, whose price can be far from today's when the loan needs them.
             price_ppm = position.price_at(asset.symbol, PPM) * position.debt_at(PPM)
